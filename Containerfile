@@ -1,4 +1,4 @@
-# An image with the conventions of Consul's image: see docs/containers.md.
+# An image with the conventions of Consul's image: see docs/how-to/containers.md.
 ARG BASE=docker.io/library/debian:12-slim
 
 FROM $BASE AS build

@@ -30,7 +30,7 @@ help:
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
 	@echo "make docs           the searchable documentation, into build/site"
 	@echo "make references     rewrites docs/reference from the code"
-	@echo "make screenshots    pictures of the console, into build/screenshots and docs/console"
+	@echo "make screenshots    pictures of the console, into build/screenshots and docs/assets/console"
 	@echo "make lint lock peers format clean"
 
 setup:
@@ -125,8 +125,6 @@ lint-types: setup
 	$(BIN)/mypy
 
 lint-python: setup
-	@# Modules beside tests are imported by their bare name, so that name must be the only one
-	@! find tests -name '*.py' -printf '%f\n' | sort | uniq -d | grep -v '^__init__.py$$'
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/lint-imports --no-cache
@@ -162,7 +160,7 @@ references: setup
 
 screenshots: setup peers
 	$(BIN)/python -m pytest -q tests/e2e/soak_traffic.py
-	$(BIN)/python tests/e2e/console_screenshots.py
+	$(BIN)/python -m tests.e2e.console_screenshots
 
 bench: setup peers
 	$(BIN)/python -m bench.table $(if $(CONSUL),--current $(CONSUL)) $(ARGS)

@@ -57,42 +57,42 @@ markdown_extensions:
 nav:
   - Home: README.md
   - Tutorials:
-      - Two datacenters on one machine: getting-started.md
-      - Install for production: install.md
-      - Connect services: mesh.md
+      - Two datacenters on one machine: tutorials/getting-started.md
+      - Install for production: tutorials/install.md
+      - Connect services: tutorials/mesh.md
   - How-to guides:
       - Operate:
-          - Everyday operation: operating.md
-          - Schedule and restore snapshots: snapshots.md
-          - Use the console: console.md
-          - See the traffic between services: traffic.md
-          - Migrate from Consul: migrating.md
+          - Everyday operation: how-to/operating.md
+          - Schedule and restore snapshots: how-to/snapshots.md
+          - Use the console: how-to/console.md
+          - See the traffic between services: how-to/traffic.md
+          - Migrate from Consul: how-to/migrating.md
       - Runbooks:
-          - Lost quorum: runbooks/lost-quorum.md
-          - Lost primary: runbooks/lost-primary.md
-          - Expired certificates: runbooks/expired-certificates.md
-          - Full disk: runbooks/full-disk.md
-          - A server does not start: runbooks/damaged-data.md
+          - Lost quorum: how-to/runbooks/lost-quorum.md
+          - Lost primary: how-to/runbooks/lost-primary.md
+          - Expired certificates: how-to/runbooks/expired-certificates.md
+          - Full disk: how-to/runbooks/full-disk.md
+          - A server does not start: how-to/runbooks/damaged-data.md
       - Federate:
-          - Add and remove datacenters: federation.md
-          - Invite machines: invitations.md
-          - Change the primary: changing-the-primary.md
+          - Add and remove datacenters: how-to/federation.md
+          - Invite machines: how-to/invitations.md
+          - Change the primary: how-to/changing-the-primary.md
       - Secure:
-          - Keep an audit log: audit-log.md
-          - Use your own CA: own-ca.md
-          - Run it in containers: containers.md
-          - Log in with JWTs: logins.md
-          - Join clients with a JWT: auto-config.md
+          - Keep an audit log: how-to/audit-log.md
+          - Use your own CA: how-to/own-ca.md
+          - Run it in containers: how-to/containers.md
+          - Log in with JWTs: how-to/logins.md
+          - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
-          - Route calls: routing.md
-          - Configure proxies: proxy-settings.md
-          - Use the transparent proxy: transparent-proxy.md
-          - Find out why a call fails: mesh-why.md
+          - Route calls: how-to/routing.md
+          - Configure proxies: how-to/proxy-settings.md
+          - Use the transparent proxy: how-to/transparent-proxy.md
+          - Find out why a call fails: how-to/mesh-why.md
       - Integrate:
-          - Nomad: nomad.md
-          - Vault: vault.md
-          - Terraform: terraform.md
-          - pytest: testing.md
+          - Nomad: how-to/nomad.md
+          - Vault: how-to/vault.md
+          - Terraform: how-to/terraform.md
+          - pytest: how-to/testing.md
   - Reference:
       - The agent:
           - Settings: reference/settings.md
@@ -101,7 +101,7 @@ nav:
           - Config entries: reference/config-entries.md
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md
-          - Ports, files and limits: reference.md
+          - Ports, files and limits: reference/ports-files-limits.md
       - HTTP API:
           - Conventions and all routes: reference/http-api.md
           - ACLs: reference/http-acl.md
@@ -113,18 +113,18 @@ nav:
           - Operators: reference/http-operator.md
           - Overviews: reference/http-overviews.md
       - Diagnostics:
-          - Matrix and path test: federation-api.md
-          - Queries about all datacenters: all-datacenters.md
+          - Matrix and path test: reference/federation-api.md
+          - Queries about all datacenters: reference/all-datacenters.md
       - Beside Consul:
-          - Compatibility: compatibility.md
-          - Differences: divergence.md
+          - Compatibility: reference/compatibility.md
+          - Differences: reference/divergence.md
       - The project:
           - Changelog: changelog.md
           - Security policy: security-policy.md
   - Explanation:
       - Overview: overview.md
-      - Security model: security-model.md
-      - Performance: performance.md
+      - Security model: explanation/security-model.md
+      - Performance: explanation/performance.md
       - Architecture: architecture.md
       - Decisions: adr/index.md
       - Contributing: contributing.md

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import dnslib
+
 from bench.http_load import Connection
 from bench.raft_writes import HTTP_PORT, OURS, THEIRS, cluster
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from bench import beside
 from bench.table.quorum import Quorum, fill_keys, put, transact
-
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 
 SERVICES, INSTANCES, NODES = 1000, 5, 500

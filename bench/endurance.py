@@ -24,10 +24,10 @@ from pathlib import Path
 
 import dnslib
 import uvloop
+
 from bench import beside, dns
 from bench.datacenter import APPLICATION, SERVICES, Datacenter, check, datacenter
 from bench.http_session import session
-
 from proconsul.acl.remote_rows import TOKENS_MAX
 from proconsul.acl.resolver import POLICIES_MAX
 

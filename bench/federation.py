@@ -18,7 +18,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from bench.http_load import Connection, latencies, throughput
-
 from proconsul.testing.datacenters import netns, proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.programs import Programs

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 
 import httptools
+
 from bench import beside
 
 

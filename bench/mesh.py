@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from functools import partial
 
 import uvloop
+
 from bench.mesh_support import (
     Agent,
     Datacenter,
@@ -30,8 +31,7 @@ from bench.mesh_support import (
     sidecar,
 )
 from bench.mesh_traffic import traffic
-
-from proconsul.envoy.resources import ENDPOINT, LISTENER
+from proconsul.mesh.envoy.resources import ENDPOINT, LISTENER
 
 INSTANCES = 10
 """The size of an ordinary upstream."""

@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import grpc.aio
-from bench.beside import PORT, ROOT, START_S, ours, request, until
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 
-from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET
-from proconsul.interfaces.xds.server import SERVICE
+from bench.beside import PORT, ROOT, START_S, ours, request, until
+from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET
+from proconsul.mesh.xds.server import SERVICE
 
 PROGRAM = ours("ours", ROOT)
 NETWORK = "127.73"

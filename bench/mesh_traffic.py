@@ -27,7 +27,6 @@ from bench.mesh_support import (
     sidecar,
     spawn,
 )
-
 from proconsul.testing.peers import envoy
 
 HOST = f"{NETWORK}.9.1"

@@ -26,10 +26,9 @@ from pathlib import Path
 
 from bench.http_load import Connection
 from bench.raft_writes import HTTP_PORT, OURS, THEIRS, write_for
-
 from proconsul.domain.base import encode
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.messages import MessageType
 from proconsul.raft.core.types import SnapshotMeta
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore

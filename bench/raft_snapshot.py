@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
-from bench.raft_restart import FIRST_INDEX, key, state
 
-from proconsul.domain.kv import DirEntry, KVSRequest
-from proconsul.domain.messages import MessageType, encode_command
+from bench.raft_restart import FIRST_INDEX, key, state
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import Config, HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.node import NodeConfig, RaftNode

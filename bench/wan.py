@@ -17,7 +17,6 @@ from functools import partial
 from uuid import uuid4
 
 from bench.federation import CONSUL, Figures
-
 from proconsul.testing.datacenters import netns, proof
 from proconsul.testing.datacenters.api import ApiError
 from proconsul.testing.datacenters.netns_network import NetnsNetwork

@@ -134,7 +134,7 @@ def stage_program(tree: Path, libraries: Path) -> None:
 
 
 def stage_documentation(tree: Path) -> None:
-    """Adds the pages that messages refer to, such as docs/snapshots.md."""
+    """Adds the pages that messages refer to, such as docs/how-to/snapshots.md."""
     target = tree / "usr/share/doc/proconsul"
     shutil.copytree(ROOT / "docs", target / "docs", copy_function=shutil.copyfile)
     for page in ROOT.glob("*.md"):

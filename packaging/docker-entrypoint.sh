@@ -1,5 +1,5 @@
 #!/bin/sh
-# The entry point of the image. It follows the conventions of Consul's image: see docs/containers.md.
+# The entry point of the image. It follows the conventions of Consul's image: see docs/how-to/containers.md.
 set -eu
 data=${CONSUL_DATA_DIR:-/consul/data}
 config=${CONSUL_CONFIG_DIR:-/consul/config}

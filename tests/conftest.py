@@ -62,6 +62,12 @@ def pytest_sessionfinish() -> None:
         sys.modules["coverage"].Coverage.current().save()
 
 
+@pytest.fixture(scope="session")
+def anyio_backend() -> tuple[str, dict[str, object]]:
+    """Runs `async def` tests on uvloop, like the agent."""
+    return "asyncio", {"use_uvloop": True}
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _short_collections() -> None:
     """Hides older objects from the garbage collector, whose pauses would otherwise outlast timeouts."""

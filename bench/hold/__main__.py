@@ -1,4 +1,4 @@
-"""Checks the promise in docs/performance.md: how much can one client delay the others?
+"""Checks the promise in docs/explanation/performance.md: how much can one client delay the others?
 
 Three servers and a client agent, first ours and then Consul 1.8.7's, get the same state, the same hostile
 requests and the same number of tries. Meanwhile, a bystander reads, writes and renews a session. Each line

@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any
 
 from bench.beside import Running
-
 from proconsul.testing.certs import TestAuthority
 
 SERVERS = 3

@@ -13,7 +13,6 @@ from bench.hold.cluster import GOSSIP_PORT
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, hold
 from bench.hold.state import NOBODY
-
 from proconsul.wire import serf
 from proconsul.wire.memberlist import NodeRow, NodeState
 from proconsul.wire.memberlist_packet import encode_compress

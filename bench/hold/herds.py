@@ -8,6 +8,8 @@ import queue
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import grpc
+from envoy.service.discovery.v3 import discovery_pb2
+
 from bench.hold.cluster import GRPC_PORT, RPC_PORT, SERVER_NAME
 from bench.hold.hostile_peers import streams
 from bench.hold.http_writes import send_all
@@ -16,7 +18,6 @@ from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, hold, summarize
 from bench.hold.state import MANAGER, NOBODY
 from bench.hold.xds_requests import CLUSTERS, METHOD
-from envoy.service.discovery.v3 import discovery_pb2
 
 _KEY = "/v1/kv/own/herd"
 

@@ -12,7 +12,6 @@ from bench.hold.rpc_calls import frame
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, datagrams, flood
 from bench.hold.state import NOBODY
-
 from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.msgpack import pack
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import struct
 
 import msgpack
+
 from bench.hold.cluster import RPC_PORT
 from bench.hold.scenario import Scenario
 from bench.hold.senders import RPC_RESPONSE, Send, Target, exchange, flood
 from bench.hold.state import NOBODY
-
 from proconsul.wire.netrpc import encode_request
 
 _CONSUL, _MULTIPLEX = b"\x00", b"\x04"

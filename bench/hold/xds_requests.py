@@ -8,11 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import grpc
+from envoy.service.discovery.v3 import discovery_pb2
+
 from bench.hold.cluster import GRPC_PORT, SERVER_NAME
 from bench.hold.scenario import Scenario
 from bench.hold.senders import SECONDS_MAX, Send, Target, connect, summarize
 from bench.hold.state import NOBODY
-from envoy.service.discovery.v3 import discovery_pb2
 
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 CLUSTERS = "type.googleapis.com/envoy.config.cluster.v3.Cluster"

@@ -17,7 +17,6 @@ from contextlib import contextmanager
 from typing import Any
 
 from bench.scale.stand_in import StandIn, encoded_table
-
 from proconsul.gossip.core.memberlist import JoinDone, MemberlistConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
 from proconsul.gossip.core.memberlist.machine import push_pull_scale

@@ -25,12 +25,12 @@ from pathlib import Path
 from unittest.mock import patch
 
 import uvloop
+
 from bench import beside
 from bench.datacenter import secured
 from bench.http_session import session
 from bench.sizing.simulated_client import INSTANCES, SimulatedClient, handshake_step
 from bench.table.quorum import put
-
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig

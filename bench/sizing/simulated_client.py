@@ -29,13 +29,13 @@ from proconsul.app import build
 from proconsul.cluster.router import AREA_LAN
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.config.model import AgentConfig
-from proconsul.domain.catalog import PASSING, HealthCheck, NodeService, Weights
-from proconsul.domain.coordinate import Coordinate
+from proconsul.domain.catalog.coordinate import Coordinate
+from proconsul.domain.catalog.types import PASSING, HealthCheck, NodeService, Weights
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
-from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.runtime.loops import LoopThread
 from proconsul.telemetry.metrics import Metrics

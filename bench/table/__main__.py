@@ -1,4 +1,4 @@
-"""Everything in docs/performance.md, measured in turns with real Consul 1.8.7.
+"""Everything in docs/explanation/performance.md, measured in turns with real Consul 1.8.7.
 
     make bench [CONSUL=path] [ARGS="--parts production --only 'KV PUT' --base DIRECTORY"]
 
@@ -23,16 +23,15 @@ from bench.scale import clients, growth, plot
 from bench.table import chart, loads, production
 from bench.table.figures import Row, markdown
 from bench.table.quorum import quorum
-
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.programs import Programs
 from proconsul.testing.datacenters.spec import Software, world_spec
 from proconsul.testing.datacenters.world import World
 
-PAGE = beside.ROOT / "docs/performance.md"
-PLOT = beside.ROOT / "docs/performance.svg"
-CHART = beside.ROOT / "docs/beside-consul.svg"
+PAGE = beside.ROOT / "docs/explanation/performance.md"
+PLOT = beside.ROOT / "docs/assets/performance.svg"
+CHART = beside.ROOT / "docs/assets/beside-consul.svg"
 SETTLE_S, IDLE_S = 5.0, 10.0
 
 

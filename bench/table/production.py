@@ -17,6 +17,7 @@ from functools import partial
 
 import dnslib
 import uvloop
+
 from bench import beside, dns
 from bench.datacenter import APPLICATION, SERVICES, Datacenter, check, datacenter
 from bench.http_session import session

@@ -8,13 +8,12 @@ import textwrap
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 
-from scripts.references import markdown as md
-
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACED_FLAGS
 from proconsul.cli.main import COMMANDS, GROUPS, load_command
 from proconsul.cli.unsupported import _REASONS as UNSUPPORTED
 from proconsul.config.goflags import Flag
 from proconsul.util.goduration import format_duration
+from scripts.references import markdown as md
 
 
 def _escaped(prose: str) -> str:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceBody
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.util import unsupported
 from scripts.references import markdown as md
 from scripts.references.structs import FieldTables
-
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
-from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceBody
-from proconsul.util import unsupported
 
 KINDS_FILE = "domain/reference/kinds.toml"
 

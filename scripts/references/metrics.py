@@ -8,12 +8,11 @@ from fnmatch import fnmatchcase
 from itertools import groupby, product
 from typing import NamedTuple
 
+from proconsul.telemetry.metrics import _PROMETHEUS_FORBIDDEN
 from scripts.references import markdown as md
 
-from proconsul.telemetry.metrics import _PROMETHEUS_FORBIDDEN
-
 FILE = "telemetry/reference/metrics.toml"
-_WITHOUT_METRICS = ("cli/envoy/settings.py", "cli/debug.py", "telemetry/log_outputs.py")
+_WITHOUT_METRICS = ("cli/mesh/envoy/settings.py", "cli/agent/debug.py", "telemetry/log_outputs.py")
 """Their strings that begin with `consul.` are tags of Envoy and names of files."""
 
 

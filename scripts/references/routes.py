@@ -9,12 +9,12 @@ from pkgutil import resolve_name
 from typing import NamedTuple
 
 import msgspec
-from scripts.references import markdown as md
-from scripts.references.structs import FieldTables
 
 from proconsul.interfaces.console.files import console_routes
 from proconsul.interfaces.http import unsupported
 from proconsul.interfaces.http.routes import ANY, routes
+from scripts.references import markdown as md
+from scripts.references.structs import FieldTables
 
 FOLDER = "interfaces/http/reference"
 FEATURES = {

@@ -9,8 +9,6 @@ from fnmatch import fnmatchcase
 from functools import cache, reduce
 from typing import Any, NamedTuple
 
-from scripts.references import markdown as md
-
 from proconsul.config import support
 from proconsul.config.agent_flags import _KEYS as FLAGS
 from proconsul.config.build import Builder
@@ -22,6 +20,7 @@ from proconsul.config.schema import CHECK, ROOT, SERVICE, ListOf, MapOf, ValueKi
 from proconsul.config.sources import parse_text
 from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
+from scripts.references import markdown as md
 
 FILE = "config/reference/settings.toml"
 _SAMPLES: dict[str, list[Any]] = {

@@ -7,12 +7,12 @@ from functools import cache
 from typing import Annotated, Any, get_args, get_origin
 
 from msgspec import Raw
-from scripts.references import markdown as md
 
 from proconsul.domain.base import non_optional
+from proconsul.domain.catalog.later_fields import UNSUPPORTED
 from proconsul.domain.fields import RAFT_INDEXES, Field, Tag, declared_fields
-from proconsul.domain.later_fields import UNSUPPORTED
 from proconsul.util.unsupported import explain_field
+from scripts.references import markdown as md
 
 _SCALARS = {str: "string", bool: "bool", int: "int", float: "number", Raw: "time", Any: "value"}
 

@@ -18,9 +18,6 @@ from dataclasses import dataclass
 from functools import partial
 from uuid import uuid4
 
-from e2e_support import gateways_pass, settles
-from migration_load import DNS_PORT, SERVICE, Applications, successful
-
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.api import ApiError
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
@@ -38,6 +35,8 @@ from proconsul.testing.datacenters.spec import (
 from proconsul.testing.datacenters.traffic import Traffic
 from proconsul.testing.datacenters.waiting import until
 from proconsul.testing.datacenters.world import World
+from tests.e2e.e2e_support import gateways_pass, settles
+from tests.e2e.migration_load import DNS_PORT, SERVICE, Applications, successful
 
 DATACENTERS = ("dc1", "dc2")
 BEAT_S = 0.5

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypeAlias
 
-from roles_support import fixed_id
+from tests.current.roles_support import fixed_id
 
 Step: TypeAlias = tuple[str, str, Any]
 """The method, the path after /v1/, and the body."""

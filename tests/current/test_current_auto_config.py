@@ -5,10 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from acl_support import acl_ready, call, call_json
-from agent_support import OURS, until
-from issuer_support import Issuer, public_pem
-from roles_support import PROGRAMS, command_of, datacenter
+
+from tests.current.roles_support import PROGRAMS, command_of, datacenter
+from tests.interop.acl_support import acl_ready, call, call_json
+from tests.interop.agent_support import OURS, until
+from tests.support.issuer_support import Issuer, public_pem
 
 pytestmark = pytest.mark.peer
 

@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
-from deployment_checks import CHECKS, active_id, everywhere, leaf_chains
-from deployments import CURRENT, OURS, run_by
-from e2e_support import nothing_exchanged, status_shows
-from meshed_federation import MeshedFederation, federation_spec
 
 from proconsul.pki import certs
 from proconsul.testing.datacenters.waiting import until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.current.meshed_federation import MeshedFederation, federation_spec
+from tests.e2e.deployment_checks import CHECKS, active_id, everywhere, leaf_chains
+from tests.e2e.deployments import CURRENT, OURS, run_by
+from tests.e2e.e2e_support import nothing_exchanged, status_shows
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 

@@ -6,8 +6,9 @@ FUZZ_SECONDS=900 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_curre
 from __future__ import annotations
 
 import pytest
-from agent_support import current
-from test_command_fuzzer import (  # noqa: F401 - pytest collects them
+
+from tests.interop.agent_support import current
+from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects them
     base,
     follower,
     pytestmark,

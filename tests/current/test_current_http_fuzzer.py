@@ -6,8 +6,9 @@ FUZZ_SECONDS=600 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_curre
 from __future__ import annotations
 
 import pytest
-from agent_support import current
-from test_http_fuzzer import (  # noqa: F401 - pytest collects them
+
+from tests.interop.agent_support import current
+from tests.interop.test_http_fuzzer import (  # noqa: F401 - pytest collects them
     pair,
     pytestmark,
     test_checks_send_the_same_and_get_the_same_status,

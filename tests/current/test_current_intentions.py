@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import (
+
+from tests.interop.agent_support import (
     OURS,
     STEADY,
     THEIRS,
@@ -20,7 +21,15 @@ from agent_support import (
     ready,
     until,
 )
-from intention_histories import ENTRIES, IXN, JWT, PERMISSIONS, PROVIDER, stored, write_randomly
+from tests.interop.intention_histories import (
+    ENTRIES,
+    IXN,
+    JWT,
+    PERMISSIONS,
+    PROVIDER,
+    stored,
+    write_randomly,
+)
 
 pytestmark = needs_consul
 

@@ -17,15 +17,25 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import KEEP_DEAD, OURS, ROOT, STEADY, AgentProcess, Agents, current, ready, until
-from kept_records import assert_same_records, records_in, replayed, state_in
-from quorum_support import insist, leader_of, voters
 
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.raft.store import LmdbStore
 from proconsul.state.fsm import Fsm
 from proconsul.wire.msgpack import pack
 from proconsul.wire.raft import encode_entry
+from tests.interop.agent_support import (
+    KEEP_DEAD,
+    OURS,
+    ROOT,
+    STEADY,
+    AgentProcess,
+    Agents,
+    current,
+    ready,
+    until,
+)
+from tests.interop.quorum_support import insist, leader_of, voters
+from tests.support.kept_records import assert_same_records, records_in, replayed, state_in
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 

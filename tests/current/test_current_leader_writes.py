@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from agent_support import AgentProcess, Agents, agreed, until
-from mesh_ca_support import accepted
-from quorum_support import Cluster
+from tests.interop.agent_support import AgentProcess, Agents, agreed, until
+from tests.interop.mesh_ca_support import accepted
+from tests.interop.quorum_support import Cluster
 
 
 def test_consul_agrees_on_retired_addresses_and_a_root_of_another_type(tmp_path: Path) -> None:

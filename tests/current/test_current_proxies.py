@@ -13,16 +13,16 @@ from itertools import count
 from typing import Any
 
 import pytest
-from acl_support import call_json
-from agent_support import until
-from issuer_support import Issuer
-from roles_support import PROGRAMS, READ_CATALOG, Datacenter, datacenter
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import application
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.process import Process
 from proconsul.testing.ports import free_port
+from tests.current.roles_support import PROGRAMS, READ_CATALOG, Datacenter, datacenter
+from tests.interop.acl_support import call_json
+from tests.interop.agent_support import until
+from tests.support.issuer_support import Issuer
 
 pytestmark = [
     pytest.mark.peer,

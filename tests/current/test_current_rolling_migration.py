@@ -17,18 +17,18 @@ from functools import partial
 from typing import Any
 
 import pytest
-from deployment_checks import acl_replication_tells_the_truth, leaf_chains
-from deployments import CURRENT, OURS
-from e2e_support import first_servers, leader_of, nothing_exchanged, settles, status_shows
-from meshed_federation import MeshedFederation, federation_spec
-from migration_load import Applications, Seen
-from migration_steps import replace
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Host, Software
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.current.meshed_federation import MeshedFederation, federation_spec
+from tests.e2e.deployment_checks import acl_replication_tells_the_truth, leaf_chains
+from tests.e2e.deployments import CURRENT, OURS
+from tests.e2e.e2e_support import first_servers, leader_of, nothing_exchanged, settles, status_shows
+from tests.e2e.migration_load import Applications, Seen
+from tests.e2e.migration_steps import replace
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1800)]
 
@@ -56,7 +56,7 @@ def test_a_used_federation_becomes_ours_and_goes_back(worlds: Worlds) -> None:
 
 
 def _migrate(federation: MeshedFederation, datacenter: str, software: Software) -> None:
-    """Follows docs/migrating.md for one datacenter."""
+    """Follows docs/how-to/migrating.md for one datacenter."""
     world = federation.world
     if software is OURS:
         settles(lambda: _check_says_safe(world, world.servers(datacenter)[0]))

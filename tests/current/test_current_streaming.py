@@ -12,16 +12,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from agent_support import Agents, current, ready, until
-from deployments import CONFIG, CURRENT, OURS, THEIRS
-from quorum_support import Cluster
-from streaming_samples import RECORDING, assert_same_events, record
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.api import Api, ApiError
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, WorldSpec
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.deployments import CONFIG, CURRENT, OURS, THEIRS
+from tests.interop.agent_support import Agents, current, ready, until
+from tests.interop.quorum_support import Cluster
+from tests.support.streaming_samples import RECORDING, assert_same_events, record
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 

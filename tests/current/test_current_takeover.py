@@ -8,8 +8,18 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from agent_support import KEEP_DEAD, OURS, THEIRS, AgentProcess, Agents, current, ready, until
-from quorum_support import Cluster
+
+from tests.interop.agent_support import (
+    KEEP_DEAD,
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    current,
+    ready,
+    until,
+)
+from tests.interop.quorum_support import Cluster
 
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 

@@ -6,8 +6,9 @@ FUZZ_SECONDS=600 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_curre
 from __future__ import annotations
 
 import pytest
-from agent_support import current
-from test_tls_shapes import (  # noqa: F401 - pytest collects them
+
+from tests.interop.agent_support import current
+from tests.interop.test_tls_shapes import (  # noqa: F401 - pytest collects them
     pytestmark,
     test_ports_and_clients_accept_the_same_peers_as_consul,
 )

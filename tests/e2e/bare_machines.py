@@ -16,10 +16,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from typed_machines import Machine, until_seen
 
 from proconsul import VERSION
 from proconsul.testing import peers
+from tests.e2e.typed_machines import Machine, until_seen
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```", re.DOTALL)
@@ -71,7 +71,7 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (directory / "done").exists():
-            steps, dist = steps_of("install.md"), directory / "dist"
+            steps, dist = steps_of("tutorials/install.md"), directory / "dist"
             run(*steps["build"].split(), "-C", ROOT, f"DIST={dist}", f"PYTHON={sys.executable}")
             _repack_as_new(directory)
             script = f"cd /mnt\n{steps['install']}{steps['envoy']}"
@@ -118,5 +118,5 @@ def boot(machines: list[Machine], packages: Path, *layers: Path) -> None:
 
 
 def install(machines: list[Machine], packages: Path) -> None:
-    """Boots machines on which step 2 of install.md is done."""
+    """Boots machines on which step 2 of tutorials/install.md is done."""
     boot(machines, packages, packages / "installed/upper")

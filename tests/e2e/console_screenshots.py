@@ -1,7 +1,7 @@
 """`make screenshots`: pictures of every screen of the console, in a healthy world and in a broken one.
 
 All go into build/screenshots, in light, in dark and at the width of a phone. Those that the documentation
-shows are copied to docs/console. They look as in the documentation if the font Inter is installed.
+shows are copied to docs/assets/console. They look as in the documentation if the font Inter is installed.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from console_browser import DESKTOP, PHONE, Console, chromium, tab
-from console_world import shop
 from playwright.sync_api import expect
 
 from proconsul.testing.worlds import World
+from tests.e2e.console_browser import DESKTOP, PHONE, Console, chromium, tab
+from tests.e2e.console_world import shop
 
 ROOT = Path(__file__).parents[2]
 PICTURES = ROOT / "build/screenshots"
@@ -108,7 +108,7 @@ def main() -> None:
         healthy(console, world.spec.acl.master)
         broken(console, world)
     for name in DOCUMENTED:
-        shutil.copy(PICTURES / f"{name}.png", ROOT / "docs/console")
+        shutil.copy(PICTURES / f"{name}.png", ROOT / "docs/assets/console")
     print(f"The pictures are in {PICTURES}")
 
 

@@ -1,4 +1,4 @@
-"""Real Envoys and a real Prometheus for the traffic screen, configured by the text of docs/traffic.md."""
+"""Real Envoys and a real Prometheus for the traffic screen, configured as in docs/how-to/traffic.md."""
 
 from __future__ import annotations
 
@@ -9,16 +9,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from console_browser import Console
-from console_world import token_with
-
 from proconsul.testing import peers
 from proconsul.testing.datacenters.mesh import Instance, Json, Mesh
 from proconsul.testing.datacenters.process import Process
 from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
+from tests.e2e.console_browser import Console
+from tests.e2e.console_world import token_with
 
-GUIDE = (Path(__file__).parents[2] / "docs/traffic.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs/how-to/traffic.md").read_text()
 _, RULES, SCRAPING, FEDERATING, _ = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)
 PORT = 9090
 _ROWS = """[...document.querySelectorAll("table[aria-label=Calls] tr[aria-rowindex]")]

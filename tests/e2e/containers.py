@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bare_machines import IN_ROOT, ROOT, add_layer, run
 
 from proconsul.testing import peers
+from tests.e2e.bare_machines import IN_ROOT, ROOT, add_layer, run
 
 _STAGE = (ROOT / "Containerfile").read_text().replace("\\\n", "").rpartition("\nFROM ")[2]
 INSTRUCTIONS = re.findall(r"(?m)^([A-Z]+) (?:--mount=\S+)?(.*)", _STAGE)

@@ -12,12 +12,12 @@ from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from e2e_support import first_servers, pairs, settles
 
 from proconsul.testing.datacenters.api import Api, ApiError
 from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
+from tests.e2e.e2e_support import first_servers, pairs, settles
 
 
 def everywhere(world: World, read: Callable[[Api], Any], wanted: Any, what: str) -> None:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from proconsul.domain.base import encode
-from proconsul.domain.federation import FederationState, FederationStateRequest
+from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.testing.datacenters import netns, netns_rules
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import GATEWAY_PORT, Host

@@ -16,15 +16,14 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from e2e_support import settles
-
-from proconsul.cli.envoy.bootstrap import find_envoy
+from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.testing.datacenters import netns, proof
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, WorldSpec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
+from tests.e2e.e2e_support import settles
 
 ACL = AclSpec()
 SPEC = WorldSpec(

@@ -13,11 +13,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 import pytest
-from e2e_support import settles
-from fault_site import ACL, OTHER, RECOVERY_TOKEN, Operator, Site
 
 from proconsul.pki import certs
 from proconsul.testing.datacenters.spec import Host
+from tests.e2e.e2e_support import settles
+from tests.e2e.fault_site import ACL, OTHER, RECOVERY_TOKEN, Operator, Site
 
 WRONG_KEY = base64.b64encode(b"k" * 32).decode()
 _CLOCK_SHIM = """

@@ -1,4 +1,4 @@
-"""Builds the federation of docs/install.md and docs/federation.md by typing their commands."""
+"""Builds the federation of docs/tutorials/install.md and docs/how-to/federation.md with their commands."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ from contextlib import contextmanager
 from itertools import product
 from pathlib import Path
 
-from bare_machines import SLOW_S, install, steps_of
-from typed_machines import Machine, some_machines, until_seen
-
 from proconsul.testing import peers
+from tests.e2e.bare_machines import SLOW_S, install, steps_of
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 DATACENTERS = (("s1", "s2", "s3", "web1", "gw1"), ("t1", "t2", "t3", "gw2", "api1"), ("u1",))
 NAMES = [name for names in DATACENTERS for name in names]
@@ -49,7 +48,7 @@ class Guide:
 
     def __init__(self, machines: list[Machine]) -> None:
         self.machines = dict(zip(NAMES, machines, strict=True))
-        self.steps = steps_of("install.md") | steps_of("federation.md")
+        self.steps = steps_of("tutorials/install.md") | steps_of("how-to/federation.md")
         self.invitations: list[str] = []
         self.printed = ""
         """The output of all runs of `setup`."""

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import ssl
 
-from e2e_support import RPC_PORT, command
-
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import AclSpec, Host, World, WorldSpec, world_spec
 from proconsul.wire.netrpc import encode_request
+from tests.e2e.e2e_support import RPC_PORT, command
 
 STATUS = "/v1/operator/agent-ca"
 HTTPS_PORT, GRPC_TLS_PORT = 8501, 8503

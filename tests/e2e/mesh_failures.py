@@ -13,12 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
-from mesh_cases import GRPC_PING, HTTP, becomes
-
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
 from proconsul.testing.datacenters.process import Process
 from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
+from tests.e2e.mesh_cases import GRPC_PING, HTTP, becomes
 
 PROTOCOLS, MODES = ("tcp", "http"), ("local", "remote")
 CALL_TIMEOUT_S = 2.0

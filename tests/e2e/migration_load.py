@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
-from deployments import normal
 from dnslib import RCODE, DNSRecord
 from typing_extensions import override
 
@@ -27,6 +26,7 @@ from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.testing.datacenters.world import World
+from tests.e2e.deployments import normal
 
 BEAT_S = 0.05
 WAIT_TIMEOUT_S = 10.0

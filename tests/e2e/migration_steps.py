@@ -1,4 +1,4 @@
-"""The procedure of docs/migrating.md for one agent of a world."""
+"""The procedure of docs/how-to/migrating.md for one agent of a world."""
 
 from __future__ import annotations
 

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from functools import partial
 
 from dnslib import RCODE, DNSRecord
-from mesh_cases import becomes
 
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.mesh import Instance, Mesh, call, upstream
 from proconsul.testing.worlds import NetnsNetwork, World
+from tests.e2e.mesh_cases import becomes
 
 PORTS = {"ports": {"grpc": 8502, "dns": 8600}}
 

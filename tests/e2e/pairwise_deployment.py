@@ -10,11 +10,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from pairwise_cases import Batch, Case
-from pairwise_world import CALLERS, PATH, Federation, sidecar_of
-
 from proconsul.testing.datacenters.mesh import Json
 from proconsul.testing.datacenters.spec import GRPC_PORT
+from tests.e2e.pairwise_cases import Batch, Case
+from tests.e2e.pairwise_world import CALLERS, PATH, Federation, sidecar_of
 
 _numbers = itertools.count()
 _SUBSETS = {

@@ -18,13 +18,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import grpc
-from mesh_cases import eventually
-from pairwise_cases import SIDECARS
 
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.mesh import Json, Mesh
 from proconsul.testing.datacenters.process import Process
 from proconsul.testing.worlds import Api, ApiError, World
+from tests.e2e.mesh_cases import eventually
+from tests.e2e.pairwise_cases import SIDECARS
 
 PATH = "/test.App/Name"
 CALLERS = ("web", "job")

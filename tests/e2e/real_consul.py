@@ -8,12 +8,11 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from deployments import CONFIG, LogMark, run_by
-from e2e_support import gateways_pass
-
 from proconsul.testing.datacenters.spec import DatacenterSpec, Host, Software, WorldSpec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
+from tests.e2e.deployments import CONFIG, LogMark, run_by
+from tests.e2e.e2e_support import gateways_pass
 
 OURS, THEIRS = Software.PROCONSUL, Software.CONSUL
 

@@ -13,12 +13,11 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from e2e_support import command, settles
-
 from proconsul.pki.certificates import authorities_of, facts_of
 from proconsul.testing.datacenters.mesh import Instance, Mesh, upstream
 from proconsul.testing.datacenters.waiting import until
 from proconsul.testing.worlds import Host, NetnsNetwork, World
+from tests.e2e.e2e_support import command, settles
 
 CALL_INTERVAL_S = 0.1
 Route = tuple[Instance, str]

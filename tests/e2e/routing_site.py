@@ -17,10 +17,10 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from issuer_support import Issuer
-from mesh_cases import VERSIONS, Case, becomes, has_endpoints
 
 from proconsul.testing.datacenters.mesh import Mesh, upstream
+from tests.e2e.mesh_cases import VERSIONS, Case, becomes, has_endpoints
+from tests.support.issuer_support import Issuer
 
 APPLICATION, KEYS, SDS, PLAIN, MODERN, OLD, OWN = range(21001, 21008)
 """Ports. The last four are the gateway's."""

@@ -11,16 +11,16 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from bare_machines import packages
-from e2e_support import measured, settles
-from guided_federation import guided_federation
-from managed_ca import STATUS, accepts, bundles, managed_spec, tls_command
-from role_changes import CallingMesh
-from typed_machines import until_seen
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import DatacenterSpec, Host, World, Worlds
+from tests.e2e.bare_machines import packages
+from tests.e2e.e2e_support import measured, settles
+from tests.e2e.guided_federation import guided_federation
+from tests.e2e.managed_ca import STATUS, accepts, bundles, managed_spec, tls_command
+from tests.e2e.role_changes import CallingMesh
+from tests.e2e.typed_machines import until_seen
 
 __all__ = ["packages"]
 

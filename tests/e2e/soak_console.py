@@ -7,10 +7,10 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from console_browser import Console, chromium, tab
-from console_world import register_many, shop
 
 from proconsul.testing.worlds import World
+from tests.e2e.console_browser import Console, chromium, tab
+from tests.e2e.console_world import register_many, shop
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 

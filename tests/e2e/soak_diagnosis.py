@@ -5,13 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from console_browser import chromium, tab
-from e2e_support import settles, status_shows
-from fault_site import ACL, SPEC, Site
-from fault_table import COMMON, OTHERS, WRONG_KEY, Fault, all_works, prove, wrong_wan_address
 
 from proconsul.testing.datacenters.mesh import upstream
 from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Worlds, WorldSpec, world_spec
+from tests.e2e.console_browser import chromium, tab
+from tests.e2e.e2e_support import settles, status_shows
+from tests.e2e.fault_site import ACL, SPEC, Site
+from tests.e2e.fault_table import (
+    COMMON,
+    OTHERS,
+    WRONG_KEY,
+    Fault,
+    all_works,
+    prove,
+    wrong_wan_address,
+)
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 

@@ -7,7 +7,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from e2e_support import QUIET_MACHINE, counter
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import (
@@ -18,6 +17,7 @@ from proconsul.testing.datacenters.spec import (
     world_spec,
 )
 from proconsul.testing.worlds import NetnsNetwork, World, Worlds
+from tests.e2e.e2e_support import QUIET_MACHINE, counter
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bare_machines import OLD, SLOW_S, boot, packages, run, steps_of
-from containers import compose_services, container, image, process
-from typed_machines import Machine, some_machines, until_seen
+
+from tests.e2e.bare_machines import OLD, SLOW_S, boot, packages, run, steps_of
+from tests.e2e.containers import compose_services, container, image, process
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["image", "packages"]
 
@@ -78,6 +79,8 @@ def test_the_wheel_is_installed_with_locked_versions(tmp_path: Path, packages: P
         boot([machine], packages)
         machine.types("for deb in /mnt/machines/cache/*.deb; do dpkg-deb -x $deb /; done")
         machine.types("export PIP_NO_INDEX=1 PIP_FIND_LINKS=/mnt/machines/cache")
-        assert f"proconsul v{OLD}," in machine.types(steps_of("install.md")["wheel"], SLOW_S)
+        assert f"proconsul v{OLD}," in machine.types(
+            steps_of("tutorials/install.md")["wheel"], SLOW_S
+        )
         machine.types("/opt/proconsul-*/bin/pip check")
         machine.types("proconsul setup -node s1 -role server,gateway", SLOW_S)

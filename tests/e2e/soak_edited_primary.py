@@ -6,8 +6,6 @@ import json
 import shutil
 
 import pytest
-from e2e_support import measured, settles
-from role_changes import CallingMesh, edit_primary, hosts_of, restart_with
 
 from proconsul.pki.certificates import authorities_of
 from proconsul.testing.datacenters import proof
@@ -22,6 +20,8 @@ from proconsul.testing.worlds import (
     WorldSpec,
     world_spec,
 )
+from tests.e2e.e2e_support import measured, settles
+from tests.e2e.role_changes import CallingMesh, edit_primary, hosts_of, restart_with
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 

@@ -7,11 +7,11 @@ import time
 from pathlib import Path
 
 import pytest
-from bare_machines import ROOT, SLOW_S, install, packages, steps_of
-from guided_federation import ADDRESSES, PUBLIC, Guide, guided_federation
-from typed_machines import Machine, only_gateways, some_machines, until_seen
 
 from proconsul.testing import peers
+from tests.e2e.bare_machines import ROOT, SLOW_S, install, packages, steps_of
+from tests.e2e.guided_federation import ADDRESSES, PUBLIC, Guide, guided_federation
+from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
 
 __all__ = ["packages"]
 
@@ -39,7 +39,7 @@ def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
         second.types(f"{there.strip()} <<< {line}", SLOW_S)
         second.types(f"export CONSUL_HTTP_TOKEN={first.types('echo $CONSUL_HTTP_TOKEN')}")
         _until_whole(*machines)
-        begin_again = steps_of("install.md")["begin_again"]
+        begin_again = steps_of("tutorials/install.md")["begin_again"]
         back_up = "proconsul kv put kept yes && proconsul snapshot save backup.snap"
 
         first.types(f"{back_up} && {STOP_BOTH}", SLOW_S)
@@ -161,7 +161,9 @@ def _enrol_again(guide: Guide, name: str, datacenter: str, damage: str) -> None:
 def test_a_second_datacenter_joins_with_copied_files(tmp_path: Path, packages: Path) -> None:
     """Of the three servers in each datacenter only the first is started."""
     peers.namespaces()
-    steps = {name: MORE_SERVERS.sub("", text) for name, text in steps_of("own-ca.md").items()}
+    steps = {
+        name: MORE_SERVERS.sub("", text) for name, text in steps_of("how-to/own-ca.md").items()
+    }
     with some_machines(tmp_path, (1, 5, 6, 9), only_gateways((1, 5), (6, 9))) as machines:
         s1, gw1, t1, gw2 = machines
         install(machines, packages)

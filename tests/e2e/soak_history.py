@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from e2e_support import command, settles
 
 from proconsul.testing.worlds import DatacenterSpec, Software, World, Worlds, WorldSpec
+from tests.e2e.e2e_support import command, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 

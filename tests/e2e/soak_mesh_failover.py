@@ -15,7 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import pytest
-from mesh_failures import (
+
+from proconsul.testing.worlds import Worlds
+from tests.e2e.mesh_failures import (
     Failure,
     Services,
     dead_applications,
@@ -29,8 +31,6 @@ from mesh_failures import (
     silent_gateway,
     silent_instances,
 )
-
-from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
@@ -128,7 +128,7 @@ def test_calls_fail_over_within_a_second(
         )
     for (protocol, _), calls in by_route.items():
         assert _first(calls, "spare", failed) < FAILOVER_S_MAX
-        # A known limit (docs/mesh.md): single calls over HTTP/2 take as long as two connect timeouts.
+        # A known limit (docs/tutorials/mesh.md): single calls over HTTP/2 take up to two connect timeouts.
         assert _slowest_s(calls) < FAILOVER_S_MAX * (2 if protocol in {"http2", "grpc"} else 1)
         # A request on a connection that was already open may have been executed, and is not repeated.
         assert [call for call in _lost(calls) if call.began > failed + FAILOVER_S_MAX] == []

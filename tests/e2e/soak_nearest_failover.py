@@ -10,12 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from mesh_cases import becomes
-from mesh_failures import killed
-from nearest_deployment import PORTS, Deployment, resolve
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.worlds import AclSpec, ApiError, DatacenterSpec, Software, Worlds, WorldSpec
+from tests.e2e.mesh_cases import becomes
+from tests.e2e.mesh_failures import killed
+from tests.e2e.nearest_deployment import PORTS, Deployment, resolve
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 

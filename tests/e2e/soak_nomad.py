@@ -9,7 +9,12 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from nomad_support import (
+
+from proconsul.testing.datacenters import application
+from proconsul.testing.datacenters.spec import GATEWAY_PORT, GATEWAY_SERVICE
+from proconsul.testing.datacenters.waiting import until
+from proconsul.testing.worlds import AclSpec, NetnsNetwork, World, Worlds, world_spec
+from tests.e2e.nomad_support import (
     AUTH_METHOD,
     PORTS,
     Nomad,
@@ -19,11 +24,6 @@ from nomad_support import (
     template,
     with_sidecar,
 )
-
-from proconsul.testing.datacenters import application
-from proconsul.testing.datacenters.spec import GATEWAY_PORT, GATEWAY_SERVICE
-from proconsul.testing.datacenters.waiting import until
-from proconsul.testing.worlds import AclSpec, NetnsNetwork, World, Worlds, world_spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 

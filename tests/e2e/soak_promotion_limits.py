@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from e2e_support import command, gateways_pass, measured
-from role_changes import hosts_of
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Software
 from proconsul.testing.worlds import DatacenterSpec, Worlds, WorldSpec
+from tests.e2e.e2e_support import command, gateways_pass, measured
+from tests.e2e.role_changes import hosts_of
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 

@@ -9,10 +9,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from e2e_support import QUIET_MACHINE, command, leader_of, settles
-from role_changes import CallingMesh, hosts_of, promote
 
-from proconsul.domain.ca_config import DEFAULTS
+from proconsul.domain.mesh.ca.config import DEFAULTS
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.testing.datacenters import proof
@@ -26,6 +24,8 @@ from proconsul.testing.worlds import (
     WorldSpec,
     world_spec,
 )
+from tests.e2e.e2e_support import QUIET_MACHINE, command, leader_of, settles
+from tests.e2e.role_changes import CallingMesh, hosts_of, promote
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 

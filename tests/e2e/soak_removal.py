@@ -5,10 +5,10 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from e2e_support import command, leader_of, settles
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.worlds import AclSpec, ApiError, DatacenterSpec, Worlds, WorldSpec
+from tests.e2e.e2e_support import command, leader_of, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -8,12 +8,12 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from issuer_support import Issuer
-from mesh_cases import HTTP, assert_served_by, one_datacenter
-from routing_site import Site
 
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
+from tests.e2e.mesh_cases import HTTP, assert_served_by, one_datacenter
+from tests.e2e.routing_site import Site
+from tests.support.issuer_support import Issuer
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

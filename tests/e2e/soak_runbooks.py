@@ -9,12 +9,12 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from bare_machines import SLOW_S, install, packages, steps_of
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from typed_machines import Machine, some_machines, until_seen
 
 from proconsul.testing import peers
+from tests.e2e.bare_machines import SLOW_S, install, packages, steps_of
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["packages"]
 
@@ -56,7 +56,7 @@ def _enrol(inviter: Machine, steps: dict[str, str], *joiners: Machine) -> None:
 
 def _three_servers(first: Machine, *others: Machine) -> None:
     _set_up(first)
-    _enrol(first, steps_of("runbooks/lost-quorum.md"), *others)
+    _enrol(first, steps_of("how-to/runbooks/lost-quorum.md"), *others)
     until_seen(first, "proconsul operator raft list-peers", THREE_VOTERS, HEAL_S)
 
 
@@ -69,7 +69,7 @@ def _kill(machine: Machine) -> None:
 
 
 def test_lost_quorum(machines: list[Machine]) -> None:
-    steps = steps_of("runbooks/lost-quorum.md")
+    steps = steps_of("how-to/runbooks/lost-quorum.md")
     s1, s2, s3, *replacements = machines
     _three_servers(s1, s2, s3)
     _kill(s1)
@@ -87,7 +87,7 @@ def test_lost_quorum(machines: list[Machine]) -> None:
 
 
 def test_lost_primary(machines: list[Machine]) -> None:
-    steps, roles = steps_of("runbooks/lost-primary.md"), "-role server -role gateway"
+    steps, roles = steps_of("how-to/runbooks/lost-primary.md"), "-role server -role gateway"
     primary, secondary, *_ = machines
     _set_up(primary, roles)
     join = {"invite": "proconsul federation invite dc2", "join": f"proconsul setup -join - {roles}"}
@@ -96,7 +96,7 @@ def test_lost_primary(machines: list[Machine]) -> None:
 
     primary.types("proconsul snapshot save backup.snap && systemctl stop proconsul", SLOW_S)
     primary.types("rm -r /var/lib/proconsul/raft")
-    primary.types(steps_of("install.md")["begin_again"], SLOW_S)
+    primary.types(steps_of("tutorials/install.md")["begin_again"], SLOW_S)
     until_seen(secondary, steps["diagnose"], "another cluster answers as the primary", HEAL_S)
     primary.types(steps["restore"])
     for machine in (primary, secondary):
@@ -115,7 +115,7 @@ def test_lost_primary(machines: list[Machine]) -> None:
 
 
 def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:
-    steps = steps_of("runbooks/full-disk.md")
+    steps = steps_of("how-to/runbooks/full-disk.md")
     s1, s2, s3, *_ = machines
     s1.types(
         "mkdir -p /var/lib/proconsul && mount -t tmpfs -o size=48m,mode=700 none /var/lib/proconsul"
@@ -133,7 +133,7 @@ def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:
     s1.types(steps["compact"], SLOW_S)
     _until_succeeds(s1, steps["verify"])
 
-    steps = steps_of("runbooks/damaged-data.md")
+    steps = steps_of("how-to/runbooks/damaged-data.md")
     s3.types("systemctl stop proconsul && rm /var/lib/proconsul/raft/data.mdb", SLOW_S)
     s3.types("systemctl start --no-block proconsul")
     until_seen(s3, LOG, "data.mdb is missing")
@@ -161,7 +161,7 @@ def _expiring(certificate: str, issuer_key: str, in_s: float) -> str:
 
 
 def test_an_expired_certificate_from_your_own_ca(machines: list[Machine]) -> None:
-    steps, guide = steps_of("runbooks/expired-certificates.md"), steps_of("own-ca.md")
+    steps, guide = steps_of("how-to/runbooks/expired-certificates.md"), steps_of("how-to/own-ca.md")
     s1, s2, s3, *_ = machines
     for machine in (s1, s2, s3):
         machine.types(guide["user"])
@@ -183,7 +183,7 @@ def test_an_expired_certificate_from_your_own_ca(machines: list[Machine]) -> Non
 
 
 def test_a_refused_renewal_and_an_expired_root_of_the_mesh(machines: list[Machine]) -> None:
-    steps = steps_of("runbooks/expired-certificates.md")
+    steps = steps_of("how-to/runbooks/expired-certificates.md")
     server, client, *_ = machines
     _set_up(server)
     _enrol(server, steps, client)

@@ -20,12 +20,12 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from issuer_support import Issuer
-from mesh_cases import HTTP, Case, becomes, eventually, one_datacenter
-from routing_peers import Server
 
 from proconsul.testing.datacenters.mesh import Instance, call, upstream
 from proconsul.testing.worlds import AclSpec, Worlds
+from tests.e2e.mesh_cases import HTTP, Case, becomes, eventually, one_datacenter
+from tests.e2e.routing_peers import Server
+from tests.support.issuer_support import Issuer
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

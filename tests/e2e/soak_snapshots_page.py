@@ -1,4 +1,4 @@
-"""docs/snapshots.md, word for word: a schedule, a restore, and the loss of everything but a snapshot."""
+"""docs/how-to/snapshots.md, word for word: a schedule, a restore, and the loss of all but a snapshot."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import re
 from pathlib import Path
 
 import pytest
-from bare_machines import SLOW_S, install, packages, steps_of
-from typed_machines import some_machines, until_seen
 
 from proconsul.testing import peers
+from tests.e2e.bare_machines import SLOW_S, install, packages, steps_of
+from tests.e2e.typed_machines import some_machines, until_seen
 
 __all__ = ["packages"]
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
 
 def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(tmp_path: Path, packages: Path) -> None:
     peers.namespaces()
-    steps = steps_of("install.md") | steps_of("snapshots.md")
+    steps = steps_of("tutorials/install.md") | steps_of("how-to/snapshots.md")
     with some_machines(tmp_path, (1, 2, 3)) as machines:
         install(machines, packages)
         old, new, second = machines

@@ -13,15 +13,21 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from console_browser import Console, chromium, tab
-from console_screenshots import photograph
-from console_traffic import PORT, connect_console, scraped_service, shows_call, start_prometheus
-from console_world import token_with
 from playwright.sync_api import expect
 
 from proconsul.testing.datacenters.mesh import Instance, Mesh, upstream
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, WorldSpec, running_world
+from tests.e2e.console_browser import Console, chromium, tab
+from tests.e2e.console_screenshots import photograph
+from tests.e2e.console_traffic import (
+    PORT,
+    connect_console,
+    scraped_service,
+    shows_call,
+    start_prometheus,
+)
+from tests.e2e.console_world import token_with
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200)]
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from mesh_cases import becomes
-from transparent_deployment import REFUSED, Deployment, spec
 
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.api import ApiError
 from proconsul.testing.worlds import DatacenterSpec, Worlds
+from tests.e2e.mesh_cases import becomes
+from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from e2e_support import settles
-from role_changes import CallingMesh, promote, restart_with
-from vault_support import Vault
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+from tests.e2e.e2e_support import settles
+from tests.e2e.role_changes import CallingMesh, promote, restart_with
+from tests.support.vault_support import Vault
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 

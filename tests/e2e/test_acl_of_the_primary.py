@@ -9,7 +9,6 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from e2e_support import failing_row, measured, proven, status_shows
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.api import Api
@@ -18,6 +17,7 @@ from proconsul.testing.datacenters.spec import DatacenterSpec, Software, WorldSp
 from proconsul.testing.datacenters.waiting import Missing
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import failing_row, measured, proven, status_shows
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from e2e_support import command, settles
-from managed_ca import GRPC_TLS_PORT, accepts, bundles, managed_spec, shown, tls_command
-from role_changes import CallingMesh
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.worlds import Api, Host, Worlds
+from tests.e2e.e2e_support import command, settles
+from tests.e2e.managed_ca import GRPC_TLS_PORT, accepts, bundles, managed_spec, shown, tls_command
+from tests.e2e.role_changes import CallingMesh
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 

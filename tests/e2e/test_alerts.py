@@ -11,13 +11,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from e2e_support import proven, settles
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import world_spec
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import proven, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from e2e_support import command, settles
 
 from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
+from tests.e2e.e2e_support import command, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

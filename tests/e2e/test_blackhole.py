@@ -7,13 +7,13 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import HEALED_S, QUIET_MACHINE, proven
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import DatacenterSpec, WorldSpec
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import HEALED_S, QUIET_MACHINE, proven
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

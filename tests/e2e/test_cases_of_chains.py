@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from mesh_cases import (
+
+from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, call, upstream
+from proconsul.testing.worlds import AclSpec, Worlds
+from tests.e2e.mesh_cases import (
     HTTP,
     VERSIONS,
     Case,
@@ -15,9 +18,6 @@ from mesh_cases import (
     has_endpoints,
     one_datacenter,
 )
-
-from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, call, upstream
-from proconsul.testing.worlds import AclSpec, Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -9,7 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from mesh_cases import (
+
+from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
+from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
+from tests.e2e.mesh_cases import (
     CENTRAL,
     Case,
     assert_served_by,
@@ -17,11 +22,6 @@ from mesh_cases import (
     connections,
     has_endpoints,
 )
-
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
-from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from mesh_cases import (
+
+from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
+from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, upstream
+from proconsul.testing.worlds import AclSpec, Api, Worlds
+from tests.e2e.mesh_cases import (
     HTTP,
     VERSIONS,
     Case,
@@ -15,10 +19,6 @@ from mesh_cases import (
     has_endpoints,
     one_datacenter,
 )
-
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, upstream
-from proconsul.testing.worlds import AclSpec, Api, Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

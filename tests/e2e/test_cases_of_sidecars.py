@@ -10,7 +10,11 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from mesh_cases import (
+
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, upstream
+from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.worlds import Api, Worlds
+from tests.e2e.mesh_cases import (
     HTTP,
     Case,
     assert_served_by,
@@ -19,10 +23,6 @@ from mesh_cases import (
     has_endpoints,
     one_datacenter,
 )
-
-from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, upstream
-from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.worlds import Api, Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 SO_RCVBUFFORCE = 33

@@ -7,14 +7,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from e2e_support import (
-    HEALED_S,
-    failing_row,
-    measured,
-    nothing_exchanged,
-    proven,
-    status_shows,
-)
 
 from proconsul.pki import certs
 from proconsul.testing.datacenters import proof
@@ -22,6 +14,14 @@ from proconsul.testing.datacenters.spec import world_spec
 from proconsul.testing.datacenters.waiting import Missing
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import (
+    HEALED_S,
+    failing_row,
+    measured,
+    nothing_exchanged,
+    proven,
+    status_shows,
+)
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

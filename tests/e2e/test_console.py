@@ -12,8 +12,15 @@ from functools import partial
 from urllib.parse import quote
 
 import pytest
-from console_browser import PHONE, Console, chromium, tab
-from console_traffic import (
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from playwright.sync_api import Browser, expect
+
+from proconsul.testing import peers
+from proconsul.testing.datacenters.mesh import Mesh, upstream
+from proconsul.testing.worlds import Api, World
+from tests.e2e.console_browser import PHONE, Console, chromium, tab
+from tests.e2e.console_traffic import (
     await_scrape,
     connect_console,
     forget_samples,
@@ -21,16 +28,9 @@ from console_traffic import (
     shows_call,
     start_prometheus,
 )
-from console_world import register_callers, register_many, shop, token_with
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from e2e_support import status_shows
-from issuer_support import Issuer
-from playwright.sync_api import Browser, expect
-
-from proconsul.testing import peers
-from proconsul.testing.datacenters.mesh import Mesh, upstream
-from proconsul.testing.worlds import Api, World
+from tests.e2e.console_world import register_callers, register_many, shop, token_with
+from tests.e2e.e2e_support import status_shows
+from tests.support.issuer_support import Issuer
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from bare_machines import OLD, packages
-from containers import container, image
-from typed_machines import Machine, some_machines, until_seen
+
+from tests.e2e.bare_machines import OLD, packages
+from tests.e2e.containers import container, image
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["image", "packages"]
 

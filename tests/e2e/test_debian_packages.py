@@ -6,14 +6,15 @@ import re
 from pathlib import Path
 
 import pytest
-from bare_machines import NEW, OLD, ROOT, SLOW_S, install, packages, steps_of
-from typed_machines import Machine, some_machines, until_seen
+
+from tests.e2e.bare_machines import NEW, OLD, ROOT, SLOW_S, install, packages, steps_of
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["packages"]
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
 
-STEPS = steps_of("install.md")
+STEPS = steps_of("tutorials/install.md")
 STATES = "systemctl is-active proconsul proconsul-gateway | xargs"
 ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
 CONTENTS = "tar -c --sort=name -C / etc/proconsul var/lib/proconsul | sha256sum"
@@ -35,7 +36,7 @@ def test_the_pages_that_messages_name_are_installed(packages: Path) -> None:
     sources = (path for path in ROOT.glob("src/proconsul/**/*") if path.suffix in {".py", ".js"})
     named = {page for path in sources for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
     installed = packages / "installed/upper/usr/share/doc/proconsul"
-    assert "docs/snapshots.md" in named
+    assert "docs/how-to/snapshots.md" in named
     assert [page for page in named if not (installed / page).is_file()] == []
 
 

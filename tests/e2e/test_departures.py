@@ -9,7 +9,14 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from e2e_support import (
+
+from proconsul.testing.datacenters import netns, proof
+from proconsul.testing.datacenters.netns_network import NetnsNetwork
+from proconsul.testing.datacenters.spec import GATEWAY_PORT, DatacenterSpec, Host, WorldSpec
+from proconsul.testing.datacenters.waiting import Missing
+from proconsul.testing.datacenters.world import World
+from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import (
     HEALED_S,
     LEAVE_S,
     breaks_connections,
@@ -23,13 +30,6 @@ from e2e_support import (
     settles,
     status_row,
 )
-
-from proconsul.testing.datacenters import netns, proof
-from proconsul.testing.datacenters.netns_network import NetnsNetwork
-from proconsul.testing.datacenters.spec import GATEWAY_PORT, DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
-from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

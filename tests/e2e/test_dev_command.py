@@ -9,11 +9,11 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from e2e_support import agents_in, settles
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from tests.e2e.e2e_support import agents_in, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import settles
-from fault_site import SPEC, Site
-from fault_table import COMMON, Fault, all_works, prove
 
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import settles
+from tests.e2e.fault_site import SPEC, Site
+from tests.e2e.fault_table import COMMON, Fault, all_works, prove
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 

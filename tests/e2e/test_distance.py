@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 
 import pytest
-from e2e_support import QUIET_MACHINE, counter
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, NetnsNetwork, WanLink, Worlds, world_spec
+from tests.e2e.e2e_support import QUIET_MACHINE, counter
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

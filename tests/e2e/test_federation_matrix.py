@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from e2e_support import command, settles
 
 from proconsul.testing.worlds import (
     AclSpec,
@@ -22,6 +21,7 @@ from proconsul.testing.worlds import (
     Worlds,
     WorldSpec,
 )
+from tests.e2e.e2e_support import command, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -13,9 +13,6 @@ from collections import Counter
 from functools import partial
 
 import pytest
-from deployments import CONFIG, OURS, THEIRS, is_interruption, normal
-from e2e_support import QUIET_MACHINE, gateways_pass, measured, proven
-from migration_steps import stop
 from typing_extensions import override
 
 from proconsul.testing.datacenters import proof
@@ -23,6 +20,9 @@ from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.deployments import CONFIG, OURS, THEIRS, is_interruption, normal
+from tests.e2e.e2e_support import QUIET_MACHINE, gateways_pass, measured, proven
+from tests.e2e.migration_steps import stop
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(330)]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
-from e2e_support import command, gateways_pass, measured, settles, status_shows
-from role_changes import hosts_of
 
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+from tests.e2e.e2e_support import command, gateways_pass, measured, settles, status_shows
+from tests.e2e.role_changes import hosts_of
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -9,7 +9,14 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import (
+
+from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.agent_config import write_config
+from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
+from proconsul.testing.datacenters.waiting import Missing
+from proconsul.testing.datacenters.world import World
+from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import (
     HEALED_S,
     LEAVE_S,
     QUIET_MACHINE,
@@ -22,13 +29,6 @@ from e2e_support import (
     proven,
     status_row,
 )
-
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.agent_config import write_config
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
-from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
-from deployment_checks import CHECKS, acls_are_ready
-from deployments import CONFIG, OURS, THEIRS
-from e2e_support import counter, measured, status_shows
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, WorldSpec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.deployment_checks import CHECKS, acls_are_ready
+from tests.e2e.deployments import CONFIG, OURS, THEIRS
+from tests.e2e.e2e_support import counter, measured, status_shows
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -1,4 +1,4 @@
-"""docs/getting-started.md, word for word: two datacenters on one machine. What the page shows is printed."""
+"""docs/tutorials/getting-started.md, word for word: two datacenters on one machine."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import shutil
 from pathlib import Path
 
 import pytest
-from e2e_support import settles
-from typed_machines import Machine, some_machines, until_seen
 
 from proconsul.testing import peers
+from tests.e2e.e2e_support import settles
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
-PAGE = Path(__file__).parents[2] / "docs" / "getting-started.md"
+PAGE = Path(__file__).parents[2] / "docs" / "tutorials/getting-started.md"
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```\n(?:\n```\n(.*?)```)?", re.DOTALL)
 
 

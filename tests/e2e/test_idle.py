@@ -13,7 +13,6 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import cluster_stat, counter, proven
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
@@ -21,6 +20,7 @@ from proconsul.testing.datacenters.spec import world_spec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import cluster_stat, counter, proven
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

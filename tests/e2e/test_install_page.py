@@ -7,12 +7,12 @@ import re
 from pathlib import Path
 
 import pytest
-from bare_machines import NEW, OLD, SLOW_S, install, packages, steps_of
-from guided_federation import Guide, guided_federation
-from typed_machines import Machine, some_machines, until_seen
 
-from proconsul.domain.invitations import InvitationLine
+from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.testing import peers
+from tests.e2e.bare_machines import NEW, OLD, SLOW_S, install, packages, steps_of
+from tests.e2e.guided_federation import Guide, guided_federation
+from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["packages"]
 
@@ -93,7 +93,7 @@ def test_three_servers_are_installed_upgraded_and_taken_back(
     tmp_path: Path, packages: Path
 ) -> None:
     peers.namespaces()
-    steps = steps_of("install.md") | steps_of("own-ca.md")
+    steps = steps_of("tutorials/install.md") | steps_of("how-to/own-ca.md")
     with some_machines(tmp_path, range(1, 5)) as machines:
         first, second, _, web1 = machines
         install(machines, packages)

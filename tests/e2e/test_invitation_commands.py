@@ -7,18 +7,18 @@ import subprocess
 import sys
 
 import pytest
-from e2e_support import command, gateways_pass, settles
-from managed_ca import managed_spec, tls_command
 from msgspec.structs import replace
 
-from proconsul.domain.invitations import LINE_PREFIX, InvitationLine
+from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
 from proconsul.testing.worlds import ApiError, World, Worlds
+from tests.e2e.e2e_support import command, gateways_pass, settles
+from tests.e2e.managed_ca import managed_spec, tls_command
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
 _JOIN = """
 import asyncio, sys
-from proconsul.cluster.enrolment import Applicant, InvitationLine, enrol
+from proconsul.enrolment.client import Applicant, InvitationLine, enrol
 from proconsul.pki.agent_ca import new_key, signing_request
 line = InvitationLine.parse(input())
 applicant = Applicant(sys.argv[1], line.roles[:1], ("10.0.0.9", 8301), signing_request(new_key()))

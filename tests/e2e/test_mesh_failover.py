@@ -9,7 +9,9 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 import pytest
-from mesh_failures import (
+
+from proconsul.testing.worlds import Worlds
+from tests.e2e.mesh_failures import (
     Failure,
     Services,
     dead_applications,
@@ -22,8 +24,6 @@ from mesh_failures import (
     running_services,
     silent_gateway,
 )
-
-from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 

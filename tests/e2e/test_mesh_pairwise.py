@@ -20,15 +20,15 @@ from functools import partial
 from typing import Any
 
 import pytest
-from mesh_cases import CENTRAL, becomes
-from pairwise_cases import Batch, Case, batches, covering_array
-from pairwise_deployment import Call, Deployment
-from pairwise_world import PATH, Federation
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import GATEWAY_PORT
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, LoopbackNetwork, Worlds, world_spec
+from tests.e2e.mesh_cases import CENTRAL, becomes
+from tests.e2e.pairwise_cases import Batch, Case, batches, covering_array
+from tests.e2e.pairwise_deployment import Call, Deployment
+from tests.e2e.pairwise_world import PATH, Federation
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(300 + 2 * SECONDS)]

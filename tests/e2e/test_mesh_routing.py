@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from mesh_cases import Case, becomes, eventually, one_datacenter
-from routing_site import HOST, MODERN, OLD, OWN, PLAIN, Site
 
 from proconsul.testing.datacenters.mesh import call
 from proconsul.testing.worlds import AclSpec, Worlds
+from tests.e2e.mesh_cases import Case, becomes, eventually, one_datacenter
+from tests.e2e.routing_site import HOST, MODERN, OLD, OWN, PLAIN, Site
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 
 import pytest
-from e2e_support import command
 
 from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
+from tests.e2e.e2e_support import command
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

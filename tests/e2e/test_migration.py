@@ -15,10 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from deployments import OURS, THEIRS, is_interruption
-from e2e_support import QUIET_MACHINE
-from migration_load import DNS_PORT, SERVICE, Applications, Seen
-from migration_steps import STEP_S, replace, settled
 
 from proconsul.testing.datacenters.spec import (
     HTTP_PORT,
@@ -30,6 +26,10 @@ from proconsul.testing.datacenters.spec import (
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.deployments import OURS, THEIRS, is_interruption
+from tests.e2e.e2e_support import QUIET_MACHINE
+from tests.e2e.migration_load import DNS_PORT, SERVICE, Applications, Seen
+from tests.e2e.migration_steps import STEP_S, replace, settled
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.soak, pytest.mark.timeout(900)]
 

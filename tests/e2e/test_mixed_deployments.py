@@ -20,18 +20,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-from deployment_checks import CHECKS, acls_are_ready, active_id, everywhere, leaf_chains, replicated
-from deployments import OURS, SURE_GOSSIP, THEIRS, LogMark, deployment, run_by
-from e2e_support import (
-    first_servers,
-    gateways_pass,
-    leader_of,
-    measured,
-    nothing_exchanged,
-    pairs,
-    settles,
-    status_shows,
-)
 from typing_extensions import override
 
 from proconsul.pki import certs
@@ -41,6 +29,25 @@ from proconsul.testing.datacenters.spec import Host, WorldError, WorldSpec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds, running_world
+from tests.e2e.deployment_checks import (
+    CHECKS,
+    acls_are_ready,
+    active_id,
+    everywhere,
+    leaf_chains,
+    replicated,
+)
+from tests.e2e.deployments import OURS, SURE_GOSSIP, THEIRS, LogMark, deployment, run_by
+from tests.e2e.e2e_support import (
+    first_servers,
+    gateways_pass,
+    leader_of,
+    measured,
+    nothing_exchanged,
+    pairs,
+    settles,
+    status_shows,
+)
 
 KINDS = {"real primary": (THEIRS, OURS, OURS), "our primary": (OURS, THEIRS, OURS)}
 HEALTHY_S = float(os.environ.get("PROCONSUL_HEALTHY_S", "120"))

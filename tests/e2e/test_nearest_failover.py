@@ -6,10 +6,10 @@ ACLs deny by default. The callers are in `dc2`, `dc1` is far away, and the near 
 from __future__ import annotations
 
 import pytest
-from mesh_cases import becomes
-from nearest_deployment import PORTS, Deployment
 
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
+from tests.e2e.mesh_cases import becomes
+from tests.e2e.nearest_deployment import PORTS, Deployment
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from nomad_support import PORTS, Nomad, allow, template, with_sidecar
 
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
+from tests.e2e.nomad_support import PORTS, Nomad, allow, template, with_sidecar
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

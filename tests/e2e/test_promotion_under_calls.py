@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from e2e_support import settles
-from role_changes import CallingMesh, promote
 
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+from tests.e2e.e2e_support import settles
+from tests.e2e.role_changes import CallingMesh, promote
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 

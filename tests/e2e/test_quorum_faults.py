@@ -14,14 +14,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import pytest
-from e2e_support import QUIET_MACHINE
-from quorum_load import Load
 
 from proconsul.testing.datacenters.quorum import ELECTION_TIMEOUT_S, Fault, Faults, quorum_spec
 from proconsul.testing.datacenters.spec import Software
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.linearizability import assert_linearizable
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import QUIET_MACHINE
+from tests.e2e.quorum_load import Load
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 

@@ -10,16 +10,16 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-import real_consul as real
 from cryptography import x509
-from e2e_support import HEALED_S, LEAVE_S, gateways_pass, settles
-from real_consul import OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e import real_consul as real
+from tests.e2e.e2e_support import HEALED_S, LEAVE_S, gateways_pass, settles
+from tests.e2e.real_consul import OURS, THEIRS
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-import real_consul as real
-from real_consul import OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import Worlds
+from tests.e2e import real_consul as real
+from tests.e2e.real_consul import OURS, THEIRS
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.soak]
 

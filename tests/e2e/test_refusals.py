@@ -6,14 +6,6 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import (
-    HEALED_S,
-    failing_row,
-    gateways_pass,
-    measured,
-    nothing_exchanged,
-    proven,
-)
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
@@ -21,6 +13,14 @@ from proconsul.testing.datacenters.spec import Host, world_spec
 from proconsul.testing.datacenters.waiting import Missing
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import (
+    HEALED_S,
+    failing_row,
+    gateways_pass,
+    measured,
+    nothing_exchanged,
+    proven,
+)
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

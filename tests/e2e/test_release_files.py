@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from bare_machines import IN_ROOT, ROOT, run
-from containers import compose_services
 
 from proconsul.testing import peers
+from tests.e2e.bare_machines import IN_ROOT, ROOT, run
+from tests.e2e.containers import compose_services
 
 pytestmark = pytest.mark.peer
 

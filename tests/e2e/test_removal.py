@@ -11,12 +11,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from e2e_support import command, settles
-from role_changes import CallingMesh
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import until
 from proconsul.testing.worlds import AclSpec, ApiError, World, Worlds, world_spec
+from tests.e2e.e2e_support import command, settles
+from tests.e2e.role_changes import CallingMesh
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

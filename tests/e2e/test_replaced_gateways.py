@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import HEALED_S, envoys_agree, measured, proven
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import DatacenterSpec, WorldSpec
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import HEALED_S, envoys_agree, measured, proven
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

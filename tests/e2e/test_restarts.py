@@ -6,13 +6,13 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import HEALED_S
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Host, HostRole, world_spec
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import HEALED_S
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -7,7 +7,14 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import (
+
+from proconsul.domain.federation.states import FEDERATION_DELETE, FEDERATION_UPSERT
+from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WanAddress, WorldSpec
+from proconsul.testing.datacenters.waiting import Missing
+from proconsul.testing.datacenters.world import World
+from proconsul.testing.worlds import Worlds
+from tests.e2e.e2e_support import (
     HEALED_S,
     LEAVE_S,
     apply_federation_state,
@@ -19,13 +26,6 @@ from e2e_support import (
     proven,
     status_shows,
 )
-
-from proconsul.domain.federation import FEDERATION_DELETE, FEDERATION_UPSERT
-from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WanAddress, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.datacenters.world import World
-from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
-from deployment_checks import CHECKS, acls_are_ready
-from deployments import OURS, THEIRS, deployment
-from e2e_support import measured
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
+from tests.e2e.deployment_checks import CHECKS, acls_are_ready
+from tests.e2e.deployments import OURS, THEIRS, deployment
+from tests.e2e.e2e_support import measured
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 

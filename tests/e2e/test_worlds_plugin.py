@@ -1,4 +1,4 @@
-"""The pytest plugin for others, as docs/testing.md describes it."""
+"""The pytest plugin for others, as docs/how-to/testing.md describes it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from proconsul.testing import peers, worlds
 
-PAGE = Path(__file__).parents[2] / "docs" / "testing.md"
+PAGE = Path(__file__).parents[2] / "docs" / "how-to/testing.md"
 
 
 def test_its_public_names_and_parameters_stay() -> None:

@@ -9,13 +9,12 @@ import json
 import subprocess
 import sys
 
-from mesh_cases import becomes
-from nearest_deployment import PORTS
-
 from proconsul.testing.datacenters import application, netns
 from proconsul.testing.datacenters.mesh import Mesh
 from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, NetnsNetwork, World, WorldSpec
+from tests.e2e.mesh_cases import becomes
+from tests.e2e.nearest_deployment import PORTS
 
 REFUSED = "refused"
 

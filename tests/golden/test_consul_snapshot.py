@@ -15,16 +15,16 @@ import msgpack
 import pytest
 
 from proconsul.domain.base import decode, encode
-from proconsul.domain.catalog import NodeInfo, RegisterRequest
-from proconsul.domain.connect import CAConfiguration, CARoot
-from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.federation import FederationStateRequest
+from proconsul.domain.catalog.coordinate import NodeCoordinate
+from proconsul.domain.catalog.types import NodeInfo, RegisterRequest
+from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.json_view import json_view
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType
-from proconsul.domain.operator import AutopilotConfig
-from proconsul.domain.session import Session
+from proconsul.domain.kv.session import Session
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca.types import CAConfiguration, CARoot
+from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.interfaces.http.federation import state_view
 from proconsul.interfaces.http.kv import entry_view
 from proconsul.state.fsm import Fsm

@@ -21,9 +21,9 @@ from typing import Any
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from raw_requests import vary
 
 from proconsul.testing.certs import CertificateFiles
+from tests.interop.raw_requests import vary
 
 SCHEMES = ["http://", "https://", "https://", "https://", "HTTP://", "", "ftp://"]
 USERS = [

@@ -7,18 +7,18 @@ from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, NamedTuple, get_args, get_origin
 
 import msgspec
-from command_samples import ID, OTHER_ID, Sample
 
 from proconsul.domain.base import non_optional
-from proconsul.domain.commands import COMMAND_TYPES
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
-from proconsul.domain.definitions import ServiceBody
+from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.fields import declared_fields
-from proconsul.domain.intention import IntentionRequest
-from proconsul.domain.txn import TxnOp
+from proconsul.domain.kv.txn import TxnOp
+from proconsul.domain.log.commands import COMMAND_TYPES
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.mesh.intentions.types import IntentionRequest
 from proconsul.rpc.methods import METHODS
 from proconsul.wire.gotime import encode_time
 from proconsul.wire.msgpack import pack
+from tests.interop.command_samples import ID, OTHER_ID, Sample
 
 Path = tuple[str | int, ...]
 _ANY_TYPE: tuple[Any, ...] = (None, "", "x", 7, True, [], {})

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from proconsul.domain.acl.builtin import CURRENT_RULES
-from proconsul.domain.messages import MessageType as M
+from proconsul.domain.log.messages import MessageType as M
 
 ID, OTHER_ID = "abcdef01-0000-4000-8000-00000000000a", "abcdef01-0000-4000-8000-00000000000b"
 

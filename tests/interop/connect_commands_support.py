@@ -10,10 +10,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from agent_support import OURS, AgentProcess, until
-from envoy_support import envoy_binary
-
 from proconsul.testing.ports import free_port
+from tests.interop.agent_support import OURS, AgentProcess, until
+from tests.interop.envoy_support import envoy_binary
 
 
 class Machine(contextlib.ExitStack):

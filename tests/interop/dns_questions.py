@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from dns_support import DnsQuery
+from tests.interop.dns_support import DnsQuery
 
 
 def _service(node: str, address: str, **service: Any) -> dict[str, Any]:

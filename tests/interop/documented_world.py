@@ -11,18 +11,17 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, NamedTuple
 
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, STEADY, Agents, until
-from issuer_support import Issuer, public_pem
-from scripts.references.routes import Operation, areas
-
 from proconsul.cli.setup.credentials import new_gossip_key
 from proconsul.cluster import tls_files
-from proconsul.cluster.enrolment import enrol
-from proconsul.domain.agent_ca import AgentName, Issued
-from proconsul.domain.enrolment import Applicant
-from proconsul.domain.invitations import InvitationLine
+from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.invitations import InvitationLine
+from proconsul.domain.enrolment.machines import Applicant
+from proconsul.enrolment.client import enrol
 from proconsul.pki import agent_ca
+from scripts.references.routes import Operation, areas
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, STEADY, Agents, until
+from tests.support.issuer_support import Issuer, public_pem
 
 OPERATIONS = {operation.name: operation for area in areas() for operation in area.operations}
 SUBJECTS = {

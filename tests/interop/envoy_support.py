@@ -18,10 +18,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from proconsul.cli.envoy.bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
-from proconsul.envoy.errors import UnknownProxyError
-from proconsul.envoy.resources import ResourceSet
-from proconsul.interfaces.xds.server import XdsConfig, XdsServer
+from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
+from proconsul.mesh.envoy.errors import UnknownProxyError
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.xds.server import XdsConfig, XdsServer
 from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
 

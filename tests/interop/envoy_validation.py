@@ -11,11 +11,10 @@ from envoy.extensions.filters.http.router.v3 import router_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import (
     http_connection_manager_pb2 as http_pb2,
 )
-from envoy_support import envoy_binary
 from google.protobuf import json_format
 
-from proconsul.envoy.clusters import socket_address
-from proconsul.envoy.resources import (
+from proconsul.mesh.envoy.clusters import socket_address
+from proconsul.mesh.envoy.resources import (
     CLUSTER,
     ENDPOINT,
     LISTENER,
@@ -24,6 +23,7 @@ from proconsul.envoy.resources import (
     ResourceSet,
     pack,
 )
+from tests.interop.envoy_support import envoy_binary
 
 _AGENT = {
     "node": {"id": "proxy", "cluster": "proxy"},

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from agent_support import AgentProcess
+from tests.interop.agent_support import AgentProcess
 
 IXN, ENTRIES = "/v1/connect/intentions", "/v1/config/service-intentions"
 PERMISSIONS = [{"Action": "allow", "HTTP": {"PathPrefix": "/v1", "Methods": ["GET"]}}]

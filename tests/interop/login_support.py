@@ -9,10 +9,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from acl_support import acl_ready, acls, call, cli
-from agent_support import OURS, AgentProcess, Agents
-
 from proconsul.testing.certs import TestAuthority
+from tests.interop.acl_support import acl_ready, acls, call, cli
+from tests.interop.agent_support import OURS, AgentProcess, Agents
 
 
 @contextmanager

@@ -11,11 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from acl_support import call, call_json
-from agent_support import AgentProcess, free_address
-from programs_support import python_program, running, token_for
-
 from proconsul.testing import peers
+from tests.interop.acl_support import call, call_json
+from tests.interop.agent_support import AgentProcess, free_address
+from tests.interop.programs_support import python_program, running, token_for
 
 RULES = """
 key_prefix "service/shop/" { policy = "write" }

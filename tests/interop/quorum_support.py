@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from agent_support import KEEP_DEAD, OURS, STEADY, THEIRS, AgentProcess, Agents, current, until
+from tests.interop.agent_support import (
+    KEEP_DEAD,
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    current,
+    until,
+)
 
 Letters = dict[str, tuple[str, ...]]
 PROGRAMS: Letters = {"o": OURS, "t": THEIRS}

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TypeVar
 
-from http2_client import http2_connection
+from tests.support.http2_client import http2_connection
 
 T = TypeVar("T")
 

@@ -9,14 +9,23 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgpack
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, ready, synced, until
-from quorum_support import leader_of
 
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.raft.snapshot_archive import ArchiveMeta, read_archive, write_archive
 from proconsul.util.gocase import go_lower
 from proconsul.wire import raft
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    ready,
+    synced,
+    until,
+)
+from tests.interop.quorum_support import leader_of
 
 _ZERO_TIME = encode_time(ZERO_TIME_NS)
 _ONE_SIDED_INDEXES = (

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from acl_support import call_json, cli
-from agent_support import OURS, AgentProcess, until
+from tests.interop.acl_support import call_json, cli
+from tests.interop.agent_support import OURS, AgentProcess, until
 
 
 def report(agent: AgentProcess) -> Any:

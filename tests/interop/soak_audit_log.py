@@ -10,8 +10,9 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from agent_support import OURS, Agents, current, until
-from audit_support import find_events
+
+from tests.interop.agent_support import OURS, Agents, current, until
+from tests.support.audit_support import find_events
 
 ROOT = "5ec2e700-0000-4000-8000-000000000000"
 ACL = {

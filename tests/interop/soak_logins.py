@@ -13,14 +13,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from issuer_support import Issuer
-from login_support import acl, login, may_register, secure_client
 
 from proconsul.testing import peers
 from proconsul.testing.ports import free_port
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    until,
+)
+from tests.interop.login_support import acl, login, may_register, secure_client
+from tests.support.issuer_support import Issuer
 
 pytestmark = needs_consul
 

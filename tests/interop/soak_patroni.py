@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls
-from agent_support import AgentProcess, Agents, until
-from patroni_support import crash, leader, member, registered
-from programs_support import SERVER
+
+from tests.interop.acl_support import MASTER, acl_ready, acls
+from tests.interop.agent_support import AgentProcess, Agents, until
+from tests.interop.patroni_support import crash, leader, member, registered
+from tests.interop.programs_support import SERVER
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 

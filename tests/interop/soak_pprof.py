@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from agent_support import OURS, AgentProcess, Agents, ready
 
 from proconsul.testing import peers
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready
 
 pytestmark = pytest.mark.peer
 

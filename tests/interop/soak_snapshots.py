@@ -11,15 +11,15 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from acl_support import cli
-from agent_support import OURS, THEIRS, Agents, free_address, ready, until
-from console_browser import Console, chromium
-from quorum_support import Cluster, insist
-from s3_support import s3_server
-from snapshots_support import listed, next_good, reload, report, snapshot
 
 from proconsul.cli.main import main
 from proconsul.testing.ports import free_port
+from tests.e2e.console_browser import Console, chromium
+from tests.interop.acl_support import cli
+from tests.interop.agent_support import OURS, THEIRS, Agents, free_address, ready, until
+from tests.interop.quorum_support import Cluster, insist
+from tests.interop.snapshots_support import listed, next_good, reload, report, snapshot
+from tests.support.s3_support import s3_server
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
 

@@ -8,11 +8,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from acl_support import call_json
-from agent_support import until
-from programs_support import denying_client, fetch, running, token_for
 
 from proconsul.testing import peers
+from tests.interop.acl_support import call_json
+from tests.interop.agent_support import until
+from tests.interop.programs_support import denying_client, fetch, running, token_for
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
 

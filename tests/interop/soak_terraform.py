@@ -8,10 +8,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from acl_support import call
-from agent_support import AgentProcess
-from issuer_support import Issuer, public_pem
-from terraform_support import FILES, MESH_RULES, Terraform, https_client
+
+from tests.interop.acl_support import call
+from tests.interop.agent_support import AgentProcess
+from tests.interop.terraform_support import FILES, MESH_RULES, Terraform, https_client
+from tests.support.issuer_support import Issuer, public_pem
 
 pytestmark = pytest.mark.peer
 
@@ -62,7 +63,7 @@ def test_the_files_cover_the_schema_of_the_provider(agent: AgentProcess, tmp_pat
 
 
 def test_the_example_of_the_guide_works_with_its_rules(agent: AgentProcess, tmp_path: Path) -> None:
-    guide = (Path(__file__).parents[2] / "docs/terraform.md").read_text(encoding="utf-8")
+    guide = (Path(__file__).parents[2] / "docs/how-to/terraform.md").read_text(encoding="utf-8")
     rules, example = re.findall(r"(?s)```hcl\n(.*?)```", guide)
     terraform = Terraform(tmp_path, agent, "provider", rules)
     (tmp_path / "provider.tf").write_text(example)

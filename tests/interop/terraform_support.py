@@ -10,12 +10,11 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from acl_support import acl_ready, acls, call_json
-from agent_support import OURS, AgentProcess, Agents, until
-from programs_support import token_for
-
 from proconsul.testing import peers
 from proconsul.testing.certs import TestAuthority
+from tests.interop.acl_support import acl_ready, acls, call_json
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
+from tests.interop.programs_support import token_for
 
 FILES = Path(__file__).with_name("terraform")
 MESH_RULES = 'mesh = "write"\nservice_prefix "" { policy = "write" intentions = "write" }'

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, cli, plain
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, cli, plain
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul
 
 pytestmark = needs_consul
 

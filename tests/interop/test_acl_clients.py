@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
 

@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from acl_matrix import (
+
+from proconsul.testing.trees import as_of_1_8, differences
+from tests.interop.acl_matrix import (
     AGENT_MASTER,
     CLIENT_READS,
     CLIENT_WRITES,
@@ -28,10 +30,8 @@ from acl_matrix import (
     UNKNOWN,
     WRITES,
 )
-from acl_support import as_in_1_8
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
-
-from proconsul.testing.trees import as_of_1_8, differences
+from tests.interop.acl_support import as_in_1_8
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
 

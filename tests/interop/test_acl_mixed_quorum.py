@@ -10,8 +10,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    until,
+)
 
 pytestmark = needs_consul
 

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
 

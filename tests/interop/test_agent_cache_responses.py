@@ -8,7 +8,8 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from agent_support import AgentProcess, both_alone, needs_consul, until
+
+from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
 
 pytestmark = needs_consul
 HEADERS = ("X-Cache", "Age", "X-Consul-Effective-Consistency")

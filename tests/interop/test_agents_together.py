@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import (
+
+from tests.interop.agent_support import (
     DYING,
     OURS,
     THEIRS,

@@ -8,8 +8,9 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from acl_support import MASTER, call, call_json
-from agent_support import OURS, AgentProcess, Agents, until
+
+from tests.interop.acl_support import MASTER, call, call_json
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
 NOTHING = "99999999-2222-3333-4444-555555555555"
 

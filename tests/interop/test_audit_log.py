@@ -16,14 +16,14 @@ from typing import Any
 
 import grpc
 import pytest
-from agent_support import CONSUL, OURS, THEIRS, AgentProcess, Agents, ready, until
-from audit_support import find_events, read_events
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest
-from issuer_support import Issuer
 
 from proconsul.interfaces.http.routes import routes
-from proconsul.interfaces.xds.server import SERVICE
+from proconsul.mesh.xds.server import SERVICE
 from proconsul.testing.certs import TestAuthority
+from tests.interop.agent_support import CONSUL, OURS, THEIRS, AgentProcess, Agents, ready, until
+from tests.support.audit_support import find_events, read_events
+from tests.support.issuer_support import Issuer
 
 ROOT, OTHER, UNKNOWN = (f"5ec2e700-0000-4000-8000-00000000000{n}" for n in range(3))
 VALUE = "canary" * 4

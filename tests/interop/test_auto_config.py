@@ -9,21 +9,21 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from acl_support import acl_ready, acls, call, call_json
-from agent_support import OURS, Agents, until
-from issuer_support import Issuer, public_pem
-from login_support import acl, run
 from msgspec.structs import replace
 
 from proconsul.config.auto_config import FILE, received_token
-from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.base import decode, encode
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
-from proconsul.rpc.insecure import InsecureCaller
 from proconsul.rpc.methods import AUTO_CONFIG_REQUEST
 from proconsul.testing.certs import TestAuthority
 from proconsul.util.errors import ProconsulError
+from tests.interop.acl_support import acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, Agents, until
+from tests.interop.login_support import acl, run
+from tests.support.issuer_support import Issuer, public_pem
 
 pytestmark = pytest.mark.peer
 

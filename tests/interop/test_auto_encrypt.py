@@ -14,11 +14,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
-from mesh_ca_support import new_key
 
 from proconsul.net.trust import load_pair
 from proconsul.testing.certs import TestAuthority
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
+from tests.interop.mesh_ca_support import new_key
 
 MASTER, AGENT = ("11111111-2222-3333-4444-55555555555" + digit for digit in "56")
 

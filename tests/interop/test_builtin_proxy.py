@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
-from connect_commands_support import Machine, echo, echoes
 
 from proconsul.cli.main import main
 from proconsul.testing.certs import TestAuthority
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
+from tests.interop.connect_commands_support import Machine, echo, echoes
 
 pytestmark = needs_consul
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, AgentProcess, Agents, until
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
 TARGETS = ("/v1/health/service/web?cached", "/v1/agent/connect/ca/leaf/web")
 WEB = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'

@@ -9,7 +9,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, ready, until
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    agreed,
+    needs_consul,
+    ready,
+    until,
+)
 
 pytestmark = needs_consul
 

@@ -14,8 +14,9 @@ from typing import Any
 
 import grpc
 import pytest
-from acl_support import as_in_1_8
-from agent_support import (
+
+from tests.interop.acl_support import as_in_1_8
+from tests.interop.agent_support import (
     OURS,
     THEIRS,
     AgentProcess,

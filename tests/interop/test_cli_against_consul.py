@@ -11,7 +11,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from agent_support import THEIRS, Agents, synced
+
+from tests.interop.agent_support import THEIRS, Agents, synced
 
 pytestmark = pytest.mark.peer
 
@@ -94,7 +95,7 @@ def test_deleting(agent: str) -> None:
 
 
 def test_what_differs_on_purpose(agent: str, tmp_path: Path) -> None:
-    """docs/divergence.md has those that users notice."""
+    """docs/reference/divergence.md has those that users notice."""
     os.chdir(_ROOT)
     said, says = (done[1].decode().splitlines() for done in _both(["version"], agent))
     assert said[0] == "Consul v1.22.0"

@@ -8,9 +8,17 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 
 from proconsul.testing import certs
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
 
 pytestmark = needs_consul
 RULES = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'

@@ -18,10 +18,19 @@ from functools import partial
 from typing import Any
 
 import pytest
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
-from quorum_support import Cluster, term_of
 
 from proconsul.testing.trees import alike_in_1_8
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
+from tests.interop.quorum_support import Cluster, term_of
 
 pytestmark = [*needs_consul, pytest.mark.timeout(360)]
 WEB = {

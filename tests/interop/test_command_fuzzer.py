@@ -26,8 +26,21 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import THEIRS, AgentProcess, Agents, needs_consul, until
-from command_mutations import (
+from msgspec.structs import replace
+
+from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.later_use import unstorable
+from proconsul.domain.levels import Level
+from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
+from proconsul.domain.log.messages import MessageType
+from proconsul.state.fsm import Fsm
+from proconsul.util.errors import WireError
+from proconsul.util.gocase import _LATER_CAPITALS
+from proconsul.wire.msgpack import size_of_first
+from proconsul.wire.netrpc import encode_request
+from tests.interop.agent_support import THEIRS, AgentProcess, Agents, needs_consul, until
+from tests.interop.command_mutations import (
     Field,
     encoded,
     fields_of,
@@ -37,9 +50,16 @@ from command_mutations import (
     with_value,
     with_visible_change,
 )
-from command_samples import CURRENT_SAMPLES, CURRENT_SETUP, ID, OTHER_ID, SAMPLES, SETUP, Sample
-from msgspec.structs import replace
-from replica_support import (
+from tests.interop.command_samples import (
+    CURRENT_SAMPLES,
+    CURRENT_SETUP,
+    ID,
+    OTHER_ID,
+    SAMPLES,
+    SETUP,
+    Sample,
+)
+from tests.interop.replica_support import (
     ConsulFollower,
     archive_of,
     assert_equal_replicas,
@@ -48,18 +68,6 @@ from replica_support import (
     mixed_pair,
     saved_state,
 )
-
-from proconsul.domain.base import decode, encode
-from proconsul.domain.commands import COMMAND_TYPES, adapt_command, check_command
-from proconsul.domain.later_use import unstorable
-from proconsul.domain.levels import Level
-from proconsul.domain.messages import MessageType
-from proconsul.domain.validate import is_uuid
-from proconsul.state.fsm import Fsm
-from proconsul.util.errors import WireError
-from proconsul.util.gocase import _LATER_CAPITALS
-from proconsul.wire.msgpack import size_of_first
-from proconsul.wire.netrpc import encode_request
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 3
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS)]

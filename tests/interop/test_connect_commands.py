@@ -17,12 +17,12 @@ from typing import Any, ClassVar
 
 import grpc
 import pytest
-from agent_support import OURS, AgentProcess, Agents, ready, until
-from connect_commands_support import Machine, echo
-from envoy_support import envoy_binary
 
 from proconsul.cli.main import main
 from proconsul.pki import certs
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
+from tests.interop.connect_commands_support import Machine, echo
+from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer
 Output = pytest.CaptureFixture[str]

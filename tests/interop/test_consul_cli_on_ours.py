@@ -9,7 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from agent_support import (
+
+from proconsul.testing.trees import in_words_of_1_8
+from tests.interop.agent_support import (
     DYING,
     OURS,
     THEIRS,
@@ -20,8 +22,6 @@ from agent_support import (
     ready,
     until,
 )
-
-from proconsul.testing.trees import in_words_of_1_8
 
 pytestmark = needs_consul
 

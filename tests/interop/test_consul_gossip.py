@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 import uvloop
-from gossip_support import Ours, consul_binary, eventually, process, run
 
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.testing.ports import free_ports
+from tests.interop.gossip_support import Ours, consul_binary, eventually, process, run
 
 pytestmark = pytest.mark.peer
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 from proconsul.testing.trees import alike_in_1_8
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
 SERVICE = {

@@ -10,8 +10,9 @@ from typing import Any
 
 import dnslib
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
-from dns_support import DnsQuery, exchange
+
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
+from tests.interop.dns_support import DnsQuery, exchange
 
 pytestmark = needs_consul
 DNS = {"dns": 8600}

@@ -10,10 +10,11 @@ from typing import Any
 
 import dnslib
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, synced
-from dns_questions import DRAWN, EXACT, RAW, catalog
-from dns_support import DnsQuery, counted, exchange, plain, recursor
-from query_requests import ASKED, BAD, BAD_TEMPLATES, BY_DNS, GOOD
+
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, synced
+from tests.interop.dns_questions import DRAWN, EXACT, RAW, catalog
+from tests.interop.dns_support import DnsQuery, counted, exchange, plain, recursor
+from tests.interop.query_requests import ASKED, BAD, BAD_TEMPLATES, BY_DNS, GOOD
 
 pytestmark = needs_consul
 NOERROR, NXDOMAIN = 0, 3
@@ -118,7 +119,7 @@ def _header(address: str, message: bytes, timeout_s: float) -> bytes:
 
 
 def test_what_differs_on_purpose(pair: list[Any]) -> None:
-    """docs/divergence.md has those that users notice."""
+    """docs/reference/divergence.md has those that users notice."""
     ours, theirs = (agent.address for agent in pair)
     rows = [
         {"Node": "wordy", "Address": "10.9.0.1", "NodeMeta": {"k": "v" * 300}},

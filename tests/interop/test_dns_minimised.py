@@ -10,10 +10,10 @@ from pathlib import Path
 
 import dnslib
 import pytest
-from agent_support import OURS, Agents, ready
-from dns_support import DnsQuery, exchange
 
 from proconsul.testing import peers
+from tests.interop.agent_support import OURS, Agents, ready
+from tests.interop.dns_support import DnsQuery, exchange
 
 pytestmark = pytest.mark.peer
 START_S = 60.0

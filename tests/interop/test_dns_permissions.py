@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, until
-from dns_support import DnsQuery, exchange, plain
 
 from proconsul.testing.trees import in_words_of_1_8
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
+from tests.interop.dns_support import DnsQuery, exchange, plain
 
 pytestmark = needs_consul
 MASTER = "6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b900"

@@ -15,14 +15,14 @@ from functools import partial
 from urllib.parse import quote
 
 import pytest
-from acl_support import MASTER, acl_ready, call
-from agent_support import ROOT, Agents, until
-from documented_world import OPERATIONS, SUBJECTS, DocumentedWorld, Reply
+
+from proconsul.config.sources import parse_object
 from scripts.references import markdown
 from scripts.references.entries import KINDS_FILE
 from scripts.references.metrics import as_glob, metrics
-
-from proconsul.config.sources import parse_object
+from tests.interop.acl_support import MASTER, acl_ready, call
+from tests.interop.agent_support import ROOT, Agents, until
+from tests.interop.documented_world import OPERATIONS, SUBJECTS, DocumentedWorld, Reply
 
 REFUSED_FOR_ANOTHER_REASON = {
     "PUT /v1/acl/bootstrap": "bootstrap no longer allowed",

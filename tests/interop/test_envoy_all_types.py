@@ -11,20 +11,20 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from envoy_support import (
+
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.xds import subscriptions
+from proconsul.testing.certs import TestAuthority
+from proconsul.testing.ports import free_port
+from tests.interop.envoy_support import (
     HandSource,
     control_plane,
     envoy_binary,
     eventually,
     running_envoy,
 )
-from made_up_proxy import https_proxy
-
-from proconsul.envoy.endpoints import ClusterEndpoint
-from proconsul.envoy.resources import ResourceSet
-from proconsul.interfaces.xds import subscriptions
-from proconsul.testing.certs import TestAuthority
-from proconsul.testing.ports import free_port
+from tests.support.made_up_proxy import https_proxy
 
 pytestmark = pytest.mark.peer
 

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from envoy_support import HandSource, control_plane, envoy_binary
 
-from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.listeners import Bind
-from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
 from proconsul.testing.ports import free_port
+from tests.interop.envoy_support import HandSource, control_plane, envoy_binary
 
 pytestmark = pytest.mark.peer
 

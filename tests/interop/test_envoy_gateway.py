@@ -16,7 +16,21 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from envoy_support import (
+
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.mesh_gateway import (
+    LocalServer,
+    LocalService,
+    MeshGatewaySnapshot,
+    RemoteDatacenter,
+    mesh_gateway_resources,
+)
+from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
+from proconsul.mesh.xds.server import XdsServer
+from proconsul.testing.ports import free_port
+from tests.interop.envoy_support import (
     Client,
     EnvoyProcess,
     HandSource,
@@ -29,20 +43,6 @@ from envoy_support import (
     running_envoy,
     tls_echo,
 )
-
-from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import ClusterEndpoint
-from proconsul.envoy.listeners import Bind
-from proconsul.envoy.mesh_gateway import (
-    LocalServer,
-    LocalService,
-    MeshGatewaySnapshot,
-    RemoteDatacenter,
-    mesh_gateway_resources,
-)
-from proconsul.envoy.resources import LISTENER, ResourceSet
-from proconsul.interfaces.xds.server import XdsServer
-from proconsul.testing.ports import free_port
 
 pytestmark = pytest.mark.peer
 TRUST = "11111111-2222-3333-4444-555555555555.consul"

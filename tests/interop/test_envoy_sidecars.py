@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from envoy_support import envoy_binary
 
 from proconsul.cli.main import main
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.ports import free_port
+from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer
 WAIT_TIMEOUT_S = 90.0

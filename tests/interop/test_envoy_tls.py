@@ -12,13 +12,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from agent_support import OURS, AgentProcess, Agents, until
-from envoy_support import envoy_binary
-from tls_shapes import Shape, write_files
 
 from proconsul.net import trust
 from proconsul.testing.certs import CertificateFiles
 from proconsul.testing.ports import free_port
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
+from tests.interop.envoy_support import envoy_binary
+from tests.support.tls_shapes import Shape, write_files
 
 pytestmark = pytest.mark.peer
 

@@ -6,45 +6,48 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from envoy_validation import validation_errors
-from made_up_proxy import https_proxy
-from proxy_support import chain_of
 
-from proconsul.domain.catalog import ExposePath, ServiceName
-from proconsul.domain.config_entries import kinds
-from proconsul.domain.config_entries.ingress_tls import GatewayTLSConfig
-from proconsul.domain.config_entries.jwt_provider import JSONWebKeySet, LocalJWKS
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.catalog.types import ExposePath, ServiceName
+from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+)
+from proconsul.domain.mesh.config_entries.jwt_provider import JSONWebKeySet, LocalJWKS
+from proconsul.domain.mesh.config_entries.kinds import (
     IngressGatewayConfigEntry,
     IngressListener,
     IngressService,
 )
-from proconsul.domain.gateway_banner import Banner
-from proconsul.domain.gateways import GatewayService
-from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
-from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import ClusterEndpoint
-from proconsul.envoy.ingress_gateway import IngressGatewaySnapshot, ingress_gateway_resources
-from proconsul.envoy.listeners import Bind
-from proconsul.envoy.mesh_gateway import (
+from proconsul.domain.mesh.gateways import GatewayService
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.ingress_gateway import IngressGatewaySnapshot, ingress_gateway_resources
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.mesh_gateway import (
     LocalServer,
     LocalService,
     MeshGatewaySnapshot,
     RemoteDatacenter,
     mesh_gateway_resources,
 )
-from proconsul.envoy.options import ProxyOptions, apply_options
-from proconsul.envoy.rbac import ServiceAccess
-from proconsul.envoy.resources import ResourceSet
-from proconsul.envoy.sidecar import SidecarSnapshot, sidecar_resources
-from proconsul.envoy.terminating_gateway import (
+from proconsul.mesh.envoy.options import ProxyOptions, apply_options
+from proconsul.mesh.envoy.rbac import ServiceAccess
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
+from proconsul.mesh.envoy.terminating_gateway import (
     ExternalService,
     TerminatingGatewaySnapshot,
     terminating_gateway_resources,
 )
-from proconsul.envoy.tls import Leaf, Trust
-from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
+from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.testing.certs import TestAuthority
+from tests.interop.envoy_validation import validation_errors
+from tests.support.made_up_proxy import https_proxy
+from tests.support.proxy_support import chain_of
 
 pytestmark = pytest.mark.peer
 

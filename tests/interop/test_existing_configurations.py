@@ -12,9 +12,9 @@ import socket
 from pathlib import Path
 
 import pytest
-from agent_support import OURS, AgentProcess, until
 
 from proconsul.testing.certs import TestAuthority
+from tests.interop.agent_support import OURS, AgentProcess, until
 
 FILES = sorted((Path(__file__).parent / "configurations").iterdir())
 

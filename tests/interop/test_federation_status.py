@@ -12,18 +12,18 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from agent_support import until
 
-from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
-from proconsul.federation.locator import Gateway
-from proconsul.federation.status_causes import Cause
-from proconsul.federation.status_probe import FederationProber, ProbeOutcome
+from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.probe import FederationProber, ProbeOutcome
+from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
+from proconsul.federation.transport.locator import Gateway
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, DialStage, Purpose
 from proconsul.testing import peers
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
 from proconsul.testing.sni_gateway import SniGateway
+from tests.interop.agent_support import until
 
 pytestmark = pytest.mark.peer
 
@@ -32,7 +32,7 @@ Address = tuple[str, int]
 
 @pytest.fixture(autouse=True)
 def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("proconsul.federation.status_probe.PROBE_S", 30.0)
+    monkeypatch.setattr("proconsul.federation.status.probe.PROBE_S", 30.0)
 
 
 @contextmanager

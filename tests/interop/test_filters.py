@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any
 
 import pytest
-from agent_support import AgentProcess, both_alone, needs_consul, until
 
 from proconsul.testing.trees import as_of_1_8
+from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
 
 pytestmark = needs_consul
 

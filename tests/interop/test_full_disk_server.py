@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from agent_support import OURS, AgentProcess, Agents, ready, until
+
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 
 pytestmark = [
     pytest.mark.netns,

@@ -11,18 +11,18 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from agent_support import OURS, AgentProcess, Agents, until
-from grpc_support import GrpcClient, StatusError, connected, message, unbatched
-from rpc_support import NativeDialer, contexts, run
 
 from proconsul.net.stream import StreamError
 from proconsul.net.tls_config import TlsContexts
-from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.grpc_transfer import TRANSFER_LEADER
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.grpc.transfer import TRANSFER_LEADER
 from proconsul.server.grpc.messages import NEW_SNAPSHOT
 from proconsul.server.grpc.services import PEERING, SUBSCRIBE
 from proconsul.testing.certs import TestAuthority
 from proconsul.wire.protobuf import ProtoReader
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
+from tests.support.grpc_support import GrpcClient, StatusError, connected, message, unbatched
+from tests.support.rpc_support import NativeDialer, contexts, run
 
 ROOT = "11111111-2222-3333-4444-555555555555"
 HEALTH = 1
@@ -226,5 +226,5 @@ def test_a_connection_without_tls_is_closed(site: Site) -> None:
 
 
 def test_a_server_does_not_load_http2_in_advance() -> None:
-    code = "import sys, proconsul.server.server; assert 'h2' not in sys.modules"
+    code = "import sys, proconsul.app.server; assert 'h2' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

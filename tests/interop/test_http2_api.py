@@ -7,13 +7,13 @@ import os
 from collections.abc import Iterator
 
 import pytest
-from acl_support import MASTER, call, call_json
-from agent_support import AgentProcess, until
-from audit_support import find_events
-from http2_client import http2_connection
-from programs_support import denying_client, token_for
 
 from proconsul.testing.certs import TestAuthority
+from tests.interop.acl_support import MASTER, call, call_json
+from tests.interop.agent_support import AgentProcess, until
+from tests.interop.programs_support import denying_client, token_for
+from tests.support.audit_support import find_events
+from tests.support.http2_client import http2_connection
 
 
 @pytest.fixture(scope="module")

@@ -22,8 +22,6 @@ from typing import Any
 
 import msgpack
 import pytest
-from agent_support import OURS, Agents, read_body, ready, until
-from http_fake_agent import FakeAgent
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
@@ -33,6 +31,8 @@ from proconsul.net.http import Request, Response
 from proconsul.rpc.table import Method
 from proconsul.testing.ports import free_port
 from proconsul.testing.trees import as_of_1_8
+from tests.interop.agent_support import OURS, Agents, read_body, ready, until
+from tests.support.http_fake_agent import FakeAgent
 
 pytestmark = pytest.mark.peer
 Reply = tuple[int, dict[str, str], bytes]

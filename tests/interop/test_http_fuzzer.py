@@ -22,11 +22,19 @@ from random import Random
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
-from check_targets import Case, Targets
-from raw_requests import RawRequest, generate, has_no_length, send
 
 from proconsul.testing.certs import TestAuthority
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
+from tests.interop.check_targets import Case, Targets
+from tests.interop.raw_requests import RawRequest, generate, has_no_length, send
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 2
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS)]
@@ -78,7 +86,7 @@ def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
 
 
 def _compare(request: RawRequest, pair: Pair) -> str:
-    """Returns the rule that held. docs/divergence.md has those with another effect than in Consul."""
+    """Returns the rule that held. divergence.md has those with another effect than in Consul."""
     status, state = _effect(pair["ours"], request)
     is_refused = status // 100 != 2 and state == UNCHANGED
     if request.is_broken or has_no_length(request):

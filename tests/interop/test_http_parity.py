@@ -16,11 +16,11 @@ from functools import partial
 from typing import Any
 
 import pytest
-from acl_support import as_in_1_8
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
-from parity_steps import GROUPS, NOBODY, Step
 
 from proconsul.testing.trees import as_of_1_8, differences, in_words_of_1_8
+from tests.interop.acl_support import as_in_1_8
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from tests.interop.parity_steps import GROUPS, NOBODY, Step
 
 pytestmark = needs_consul
 
@@ -68,7 +68,7 @@ OUR_TAGS = ("proconsul", "ft_si")
 BROKEN_OFF: tuple[int, dict[str, str], Any] = (0, {}, "the agent broke off")
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 DIVERGENCES = {
-    # step: difference that is excused; docs/divergence.md has those that users notice
+    # step: difference that is excused; divergence.md has those that users notice
     r"/ca/roots": r"X-Consul-(Knownleader|Index): |X-Cache: ours 'HIT', theirs 'MISS'",
     r"/intentions/match": r"X-Consul-(Knownleader|Index): ",  # since Consul 1.9
     r'"PrivateKey": "x"': r"private key cannot be read",
@@ -127,7 +127,7 @@ UNLIKE = (
         (500, "Failed to join 127.0.0.1: "),
     ),
 )
-"""What `GROUPS` leaves out since it differs on purpose; docs/divergence.md has those that users notice."""
+"""What `GROUPS` leaves out since it differs on purpose; docs/reference/divergence.md has those that users notice."""
 
 
 class Side:

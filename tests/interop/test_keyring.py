@@ -11,7 +11,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
 
 pytestmark = needs_consul
 

@@ -11,8 +11,9 @@ from typing import Any
 from urllib.parse import quote_plus
 
 import pytest
-from acl_support import acl_ready, acls, call
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+
+from tests.interop.acl_support import acl_ready, acls, call
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
 

@@ -8,10 +8,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from acl_support import call, call_json, cli
-from agent_support import OURS, THEIRS, AgentProcess, needs_consul, until
-from issuer_support import Issuer
-from login_support import acl, login, may_register, run, secure_client
+
+from tests.interop.acl_support import call, call_json, cli
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, needs_consul, until
+from tests.interop.login_support import acl, login, may_register, run, secure_client
+from tests.support.issuer_support import Issuer
 
 pytestmark = needs_consul
 

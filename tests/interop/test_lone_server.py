@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from agent_support import OURS, AgentProcess, Agents, ready, until
+
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 
 
 @pytest.fixture(scope="module")

@@ -11,9 +11,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
-from mesh_ca_support import accepted, new_key
-from quorum_support import voters
+
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
+from tests.interop.mesh_ca_support import accepted, new_key
+from tests.interop.quorum_support import voters
 
 pytestmark = needs_consul
 

@@ -22,16 +22,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, Agents, ready, until
 from cryptography import x509
-from envoy_support import envoy_binary
-from mesh_ca_support import new_key
 
-from proconsul.cli.envoy.bootstrap import envoy_argv
-from proconsul.domain.spiffe import SigningId
+from proconsul.cli.mesh.envoy.bootstrap import envoy_argv
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.pki.ca import create_root
 from proconsul.pki.mesh_keys import generate
 from proconsul.testing.ports import free_port
+from tests.interop.agent_support import OURS, Agents, ready, until
+from tests.interop.envoy_support import envoy_binary
+from tests.interop.mesh_ca_support import new_key
 
 pytestmark = pytest.mark.peer
 

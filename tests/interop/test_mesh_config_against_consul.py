@@ -14,11 +14,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, both_alone, needs_consul, ready, until
 
-from proconsul.domain.intention import Intention, with_hash
+from proconsul.domain.mesh.intentions.types import Intention, with_hash
 from proconsul.interfaces.http.intentions import view
 from proconsul.testing.trees import as_of_1_8
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    both_alone,
+    needs_consul,
+    ready,
+    until,
+)
 
 pytestmark = needs_consul
 Pair = tuple[AgentProcess, AgentProcess]

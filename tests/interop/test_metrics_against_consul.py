@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, until
+
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 
 pytestmark = needs_consul
 

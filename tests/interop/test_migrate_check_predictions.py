@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agent_support import THEIRS, needs_consul
-from migration_rehearsal import check_predictions
+from tests.interop.agent_support import THEIRS, needs_consul
+from tests.interop.migration_rehearsal import check_predictions
 
 pytestmark = needs_consul
 

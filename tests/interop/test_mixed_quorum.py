@@ -10,10 +10,19 @@ import base64
 from pathlib import Path
 
 import pytest
-from agent_support import DYING, OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
-from quorum_support import Cluster, voters, write_by_its_own, write_something
 
 from proconsul.testing.certs import TestAuthority
+from tests.interop.agent_support import (
+    DYING,
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    until,
+)
+from tests.interop.quorum_support import Cluster, voters, write_by_its_own, write_something
 
 pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 

@@ -7,7 +7,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from agent_support import OURS, Agents, ready, until
+
+from tests.interop.agent_support import OURS, Agents, ready, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
 

@@ -7,7 +7,8 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from agent_support import (
+
+from tests.interop.agent_support import (
     OURS,
     THEIRS,
     WITHOUT_USAGE,

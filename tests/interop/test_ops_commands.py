@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from agent_support import (
+
+from proconsul.testing.trees import in_words_of_1_8
+from tests.interop.agent_support import (
     OURS,
     THEIRS,
     WITHOUT_USAGE,
@@ -18,8 +20,6 @@ from agent_support import (
     needs_consul,
     until,
 )
-
-from proconsul.testing.trees import in_words_of_1_8
 
 pytestmark = needs_consul
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from agent_support import AgentProcess, both_alone, needs_consul, until
 
 from proconsul.testing.trees import in_words_of_1_8
+from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
 
 pytestmark = needs_consul
 

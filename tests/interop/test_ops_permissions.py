@@ -10,8 +10,17 @@ from operator import methodcaller
 from typing import Any
 
 import pytest
-from acl_support import as_in_1_8
-from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, until
+
+from tests.interop.acl_support import as_in_1_8
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    agreed,
+    needs_consul,
+    until,
+)
 
 pytestmark = needs_consul
 

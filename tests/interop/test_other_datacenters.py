@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 import dnslib
 import pytest
-from agent_support import OURS, AgentProcess, Agents, ready, until
-from dns_support import DnsQuery, exchange
+
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
+from tests.interop.dns_support import DnsQuery, exchange
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
 

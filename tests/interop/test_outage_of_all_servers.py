@@ -12,11 +12,11 @@ from pathlib import Path
 
 import dnslib
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, Agents, until
-from envoy_support import envoy_binary
 
 from proconsul.testing.ports import free_port
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, Agents, until
+from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer
 

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-from agent_support import OURS, Agents, ready, until
-from quorum_support import insist, leader_of, voters
+from tests.interop.agent_support import OURS, Agents, ready, until
+from tests.interop.quorum_support import insist, leader_of, voters
 
 KEYS = [f"/v1/kv/k/{number}" for number in range(16)]
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, AgentProcess, Agents, until
 
 from proconsul.cli.main import main
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
 WEB = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
 DB = {"ID": "db-9", "Service": "db", "Port": 5432}

@@ -9,14 +9,23 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
-from quorum_support import Cluster, insist
-from replica_support import assert_equal_replicas, mixed_pair
 
 from proconsul.raft.core.types import RaftOutput
 from proconsul.raft.store import LmdbStore
 from proconsul.wire.msgpack import pack
 from proconsul.wire.raft import Entry, LogType, decode_entry
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
+from tests.interop.quorum_support import Cluster, insist
+from tests.interop.replica_support import assert_equal_replicas, mixed_pair
 
 pytestmark = needs_consul
 NODE = {"Node": "n", "Address": "127.0.0.9"}

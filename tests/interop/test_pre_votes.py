@@ -6,8 +6,9 @@ import time
 from pathlib import Path
 
 import pytest
-from agent_support import Agents, needs_consul, until
-from quorum_support import Cluster, term_of, write_something
+
+from tests.interop.agent_support import Agents, needs_consul, until
+from tests.interop.quorum_support import Cluster, term_of, write_something
 
 pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 

@@ -7,10 +7,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, call_json
-from programs_support import denying_server, python_program
 
 from proconsul.testing import peers
+from tests.interop.acl_support import MASTER, call_json
+from tests.interop.programs_support import denying_server, python_program
 
 pytestmark = pytest.mark.peer
 

@@ -7,9 +7,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from programs_support import denying_server, token_for
 
 from proconsul.testing import peers
+from tests.interop.programs_support import denying_server, token_for
 
 pytestmark = pytest.mark.peer
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from acl_support import call_json
-from agent_support import until
-from patroni_support import leader, member, registered
-from programs_support import denying_server
+
+from tests.interop.acl_support import call_json
+from tests.interop.agent_support import until
+from tests.interop.patroni_support import leader, member, registered
+from tests.interop.programs_support import denying_server
 
 pytestmark = pytest.mark.peer
 

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import call_json
-from agent_support import AgentProcess, until
-from programs_support import denying_client, denying_server, fetch, running, token_for
 
 from proconsul.testing import peers
 from proconsul.testing.certs import TestAuthority
+from tests.interop.acl_support import call_json
+from tests.interop.agent_support import AgentProcess, until
+from tests.interop.programs_support import denying_client, denying_server, fetch, running, token_for
 
 pytestmark = pytest.mark.peer
 

@@ -10,11 +10,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from acl_support import call_json
-from agent_support import AgentProcess, until
-from programs_support import denying_server, fetch, running, token_for
 
 from proconsul.testing import peers
+from tests.interop.acl_support import call_json
+from tests.interop.agent_support import AgentProcess, until
+from tests.interop.programs_support import denying_server, fetch, running, token_for
 
 pytestmark = pytest.mark.peer
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 import consul
 import pytest
-from agent_support import OURS, Agents, ready, until
+
+from tests.interop.agent_support import OURS, Agents, ready, until
 
 pytestmark = pytest.mark.peer
 

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
+
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
 
 pytestmark = needs_consul
 TEMPLATE = {"Type": "name_prefix_match", "Regexp": "^t-(.*)$"}

@@ -10,8 +10,9 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from agent_support import AgentProcess, Agents, needs_consul, until
-from quorum_support import (
+
+from tests.interop.agent_support import AgentProcess, Agents, needs_consul, until
+from tests.interop.quorum_support import (
     STATE,
     Cluster,
     insist,

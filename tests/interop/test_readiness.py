@@ -7,8 +7,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls
-from agent_support import (
+
+from tests.interop.acl_support import MASTER, acl_ready, acls
+from tests.interop.agent_support import (
     OURS,
     QUICK,
     STEADY,

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import (
+
+from tests.interop.agent_support import (
     KEEP_DEAD,
     OURS,
     THEIRS,
@@ -19,7 +20,7 @@ from agent_support import (
     ready,
     until,
 )
-from quorum_support import insist, leader_of, pass_leadership
+from tests.interop.quorum_support import insist, leader_of, pass_leadership
 
 pytestmark = needs_consul
 

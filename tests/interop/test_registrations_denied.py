@@ -13,7 +13,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, until
+
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    agreed,
+    needs_consul,
+    until,
+)
 
 pytestmark = needs_consul
 MASTER = "7f9b1d2e-0000-4000-8000-000000000001"

@@ -8,9 +8,8 @@ import ssl
 from contextlib import closing, suppress
 from pathlib import Path
 
-from agent_support import OURS, Agents, ready, until
-
 from proconsul.testing.certs import CertificateFiles, TestAuthority
+from tests.interop.agent_support import OURS, Agents, ready, until
 
 
 def _shown(address: str, port: int, files: CertificateFiles) -> str:

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, Agents, ready, until
-from envoy_support import envoy_binary
 
 from proconsul.testing.ports import free_port
+from tests.interop.agent_support import OURS, Agents, ready, until
+from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer
 

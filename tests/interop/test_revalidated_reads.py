@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, THEIRS, AgentProcess, Agents, ready, until
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
+from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, ready, until
 
 pytestmark = pytest.mark.peer
 REPEATS = 6

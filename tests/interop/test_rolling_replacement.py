@@ -22,10 +22,18 @@ from typing import Any
 
 import msgpack
 import pytest
-from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
-from quorum_support import voters
 
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
+from tests.interop.agent_support import (
+    OURS,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    until,
+)
+from tests.interop.quorum_support import voters
 
 pytestmark = [*needs_consul, pytest.mark.timeout(600)]
 

@@ -22,11 +22,11 @@ from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.net.tls_errors import TlsClientCertificateError
-from proconsul.rpc.connection import RpcClientStream
+from proconsul.rpc.client.connection import RpcClientStream
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
-from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority

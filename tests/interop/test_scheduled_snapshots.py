@@ -6,10 +6,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json, cli
-from agent_support import OURS, Agents, until
-from s3_support import BUCKET, KEY_ID, SECRET, s3_server
-from snapshots_support import listed, next_good, reload, report, snapshot
+
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json, cli
+from tests.interop.agent_support import OURS, Agents, until
+from tests.interop.snapshots_support import listed, next_good, reload, report, snapshot
+from tests.support.s3_support import BUCKET, KEY_ID, SECRET, s3_server
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 

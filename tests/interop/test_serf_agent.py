@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from gossip_support import Ours, SerfAgent, eventually
 
 from proconsul.gossip.core.serf import MemberStatus, QueryParams, UserEvent
 from proconsul.gossip.targets import JoinError
+from tests.interop.gossip_support import Ours, SerfAgent, eventually
 
 pytestmark = pytest.mark.peer
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT

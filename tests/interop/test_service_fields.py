@@ -13,12 +13,12 @@ from typing import Any, get_args, get_origin
 from urllib.parse import urlencode
 
 import pytest
-from agent_support import OURS, AgentProcess, Agents, ready, until
 from msgspec import Struct
 
 from proconsul.domain.base import non_optional
-from proconsul.domain.catalog import NodeService
+from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.fields import Field, Tag, untagged
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
 

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import (
+
+from tests.interop.agent_support import (
     KEEP_DEAD,
     OURS,
     THEIRS,
@@ -20,7 +21,7 @@ from agent_support import (
     ready,
     until,
 )
-from quorum_support import pass_leadership
+from tests.interop.quorum_support import pass_leadership
 
 pytestmark = needs_consul
 

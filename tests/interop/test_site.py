@@ -7,8 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from console_browser import DESKTOP, WAIT_TIMEOUT_MS, chromium
 from playwright.sync_api import expect
+
+from tests.e2e.console_browser import DESKTOP, WAIT_TIMEOUT_MS, chromium
 
 ROOT = Path(__file__).parents[2]
 

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from agent_support import OURS, THEIRS, Agents, needs_consul, ready
 
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest
-from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
+from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.net.stream import Stream
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.snapshot_stream import SnapshotFailed, call, nothing
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.sni_gateway import SniGateway
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready
 
 pytestmark = needs_consul
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from terraform_support import MESH_RULES, Terraform, https_client
+
+from tests.interop.terraform_support import MESH_RULES, Terraform, https_client
 
 pytestmark = pytest.mark.peer
 

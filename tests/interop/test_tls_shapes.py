@@ -27,9 +27,11 @@ from typing import Any
 
 import jwt
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, until
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tls_shapes import (
+
+from proconsul.wire.netrpc import encode_request
+from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
+from tests.support.tls_shapes import (
     NAME,
     STRICTER,
     Files,
@@ -39,8 +41,6 @@ from tls_shapes import (
     random_shape,
     write_files,
 )
-
-from proconsul.wire.netrpc import encode_request
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS)]
@@ -198,7 +198,7 @@ def _seeds() -> Iterator[int]:
 
 
 def _differences(shape: Shape, ours: dict[str, bool], theirs: dict[str, bool]) -> list[str]:
-    """Returns the differences that docs/divergence.md does not list."""
+    """Returns the differences that docs/reference/divergence.md does not list."""
     has_no_dns_name = shape.names in ("address", "common name")
     is_stricter = shape.leaf in STRICTER or (has_no_dns_name and shape.issuer == "constrained")
     is_stricter |= shape.trusted == "leaves" and shape.issuer not in ("", "bare", "permitted")

@@ -13,9 +13,17 @@ from urllib.request import urlopen
 import dnslib
 import grpc
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 
 from proconsul.cli.main import main
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
 
 pytestmark = needs_consul
 

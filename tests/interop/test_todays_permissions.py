@@ -11,10 +11,10 @@ from typing import Any
 from urllib.request import urlopen
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call_json
-from agent_support import OURS, AgentProcess, Agents, until
 
 from proconsul.cli.main import main
+from tests.interop.acl_support import MASTER, acl_ready, acls, call_json
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
 RULES = {
     "web": 'service_prefix "web" { policy = "read" } node_prefix "" { policy = "read" }',

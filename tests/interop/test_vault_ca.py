@@ -7,18 +7,18 @@ from typing import Any
 
 import jwt
 import pytest
-from acl_support import MASTER, call, call_json
-from agent_support import until
-from authority_support import Datacenter, made_primary, made_secondary, run
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from login_support import secure_client
-from mesh_ca_support import accepted
 from msgspec.structs import replace
-from vault_support import Vault
 
-from proconsul.domain.connect import CAConfiguration
-from proconsul.domain.vault_config import parse_vault
+from proconsul.domain.mesh.ca.types import CAConfiguration
+from proconsul.domain.mesh.ca.vault_config import parse_vault
 from proconsul.pki.mesh_keys import generate
+from tests.interop.acl_support import MASTER, call, call_json
+from tests.interop.agent_support import until
+from tests.interop.login_support import secure_client
+from tests.interop.mesh_ca_support import accepted
+from tests.support.authority_support import Datacenter, made_primary, made_secondary, run
+from tests.support.vault_support import Vault
 
 pytestmark = pytest.mark.peer
 

@@ -7,13 +7,13 @@ import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from fuzz_inputs import Target
-
-from proconsul.domain import ca_config, spiffe
+from proconsul.domain.mesh.ca import config as ca_config
+from proconsul.domain.mesh.ca import spiffe
 from proconsul.pki import certificates as certs
 from proconsul.pki.ca import Subject, authority_request, create_root, leaf_request
 from proconsul.pki.certificates import CertificateError, SigningRequestError
 from proconsul.pki.mesh_keys import generate
+from tests.property.fuzz_inputs import Target
 
 _CLUSTER = spiffe.SigningId("11111111-2222-3333-4444-555555555555")
 _SERVICE = spiffe.SpiffeServiceId(_CLUSTER.host, "default", "dc1", "web")

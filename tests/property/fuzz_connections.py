@@ -8,10 +8,7 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
-from fuzz_inputs import GOLDEN, Target
-from memory_stream import memory_pair
-
-from proconsul.federation.wan_transport import WanTransport
+from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import HttpServer
@@ -21,6 +18,8 @@ from proconsul.raft.transport import Transport
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
 from proconsul.wire import raft
+from tests.property.fuzz_inputs import GOLDEN, Target
+from tests.support.memory_stream import memory_pair
 
 _SOURCE = ("127.0.0.9", 7946)
 
@@ -84,7 +83,7 @@ class _HttpTransport:
 
 
 async def _http(data: bytes) -> None:
-    from http_fake_agent import FakeAgent
+    from tests.support.http_fake_agent import FakeAgent
 
     agent: Any = FakeAgent()
     api = build_api(agent, HttpApiConfig("dc1", "n1"))
@@ -148,9 +147,9 @@ def connections() -> list[Target]:
 def _xds() -> Target:
     from envoy.service.discovery.v3 import discovery_pb2
 
-    from proconsul.envoy.resources import CLUSTER, ENDPOINT
-    from proconsul.interfaces.xds.requests import decode_request
-    from proconsul.interfaces.xds.subscriptions import Subscriptions
+    from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT
+    from proconsul.mesh.xds.requests import decode_request
+    from proconsul.mesh.xds.subscriptions import Subscriptions
 
     def run(data: bytes) -> None:
         subscriptions = Subscriptions()

@@ -8,20 +8,20 @@ from types import SimpleNamespace
 from typing import Any
 
 import dnslib
-from fuzz_inputs import Target
 
-from proconsul.domain.prepared_query import PreparedQuery, QueryTemplateOptions, ServiceQuery
-from proconsul.domain.query_template import (
+from proconsul.domain.queries.template import (
     TemplateError,
     UnsupportedTemplate,
     compile_template,
 )
+from proconsul.domain.queries.types import PreparedQuery, QueryTemplateOptions, ServiceQuery
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
 from proconsul.wire import dns
+from tests.property.fuzz_inputs import Target
 
 
 def dns_targets() -> list[Target]:

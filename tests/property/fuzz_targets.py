@@ -16,10 +16,6 @@ from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
-from fuzz_certificates import certificates
-from fuzz_connections import connections
-from fuzz_dns import dns_targets
-from fuzz_inputs import GOLDEN, Target
 
 import proconsul.domain
 from proconsul.agent.events import FiredEvent, decode_event, encode_event
@@ -32,28 +28,37 @@ from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.acl.translate import translate_legacy_rules
+from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode, raw_bytes
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError, InvalidEntryError
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.decoding import decode_large, token_in
+from proconsul.domain.catalog.types import (
+    CheckServiceNode,
+    HealthCheck,
+    NodeService,
+    RegisterRequest,
+)
+from proconsul.domain.codec.decoding import decode_large, token_in
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
+from proconsul.domain.golang.regexp import RegexpError, compile_regexp
 from proconsul.domain.golang.weak_decode import WeakDecodeError
-from proconsul.domain.json_decode import decode_service_definition
-from proconsul.domain.json_view import json_view
-from proconsul.domain.messages import MessageType
-from proconsul.domain.regexp import RegexpError, compile_regexp
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.entry import (
+    ConfigEntry,
+    ConfigEntryError,
+    InvalidEntryError,
+)
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import bodies as acl_bodies
 from proconsul.net.http import syntax
-from proconsul.rpc.grpc import GrpcError
+from proconsul.rpc.grpc.session import GrpcError
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
 from proconsul.server.grpc.messages import decode_request as decode_subscription
 from proconsul.state.errors import FsmError
@@ -78,6 +83,10 @@ from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import encode_compress, unwrap_packet
 from proconsul.wire.memberlist_stream import StreamReader, wrap_stream
 from proconsul.wire.msgpack_depth import count_values
+from tests.property.fuzz_certificates import certificates
+from tests.property.fuzz_connections import connections
+from tests.property.fuzz_dns import dns_targets
+from tests.property.fuzz_inputs import GOLDEN, Target
 
 _KEY = b"k" * 16
 _SOURCE = ("127.0.0.9", 7946)

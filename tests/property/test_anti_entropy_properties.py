@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
 from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.agent.sync import anti_entropy
 from proconsul.agent.sync.anti_entropy import AntiEntropy
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 from proconsul.rpc.table import Method
+from tests.support.services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
 SERVICES, CHECKS = ("a", "b", "c"), ("x", "y", "z")
 STATES = (c.PASSING, c.WARNING, c.CRITICAL)

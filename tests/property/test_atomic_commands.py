@@ -11,20 +11,20 @@ from hypothesis import strategies as st
 
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     DeregisterRequest,
     HealthCheck,
     Node,
     NodeService,
     RegisterRequest,
 )
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
-from proconsul.domain.messages import MessageType, encode_command
-from proconsul.domain.prepared_query import PreparedQuery, PreparedQueryRequest
-from proconsul.domain.session import Session, SessionRequest
-from proconsul.domain.txn import TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
+from proconsul.domain.kv.session import Session, SessionRequest
+from proconsul.domain.kv.txn import TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
+from proconsul.domain.kv.types import DirEntry, KVSRequest, TombstoneRequest
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.queries.types import PreparedQuery, PreparedQueryRequest
 from proconsul.state.catalog import results as catalog_results
 from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows

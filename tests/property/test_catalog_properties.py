@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     ConnectProxyConfig,
     HealthCheck,
     Node,
@@ -19,8 +19,8 @@ from proconsul.domain.catalog import (
     ServiceAddress,
     ServiceConnect,
 )
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.session import Session
+from proconsul.domain.kv.session import Session
+from proconsul.domain.kv.types import DirEntry
 from proconsul.state import kv, sessions
 from proconsul.state.catalog.checks import delete_check, ensure_check
 from proconsul.state.catalog.nodes import delete_node, ensure_node

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.fields import Fields, Mapping, Sequence, StructType, fields_of
 from proconsul.domain.filters.grammar import parse

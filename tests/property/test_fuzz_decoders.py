@@ -20,10 +20,10 @@ import zlib
 from collections.abc import Iterator
 
 import pytest
-from fuzz_inputs import Target, inputs
-from fuzz_targets import structs_of_domain, targets
 
 from proconsul.testing.durations import assert_brief
+from tests.property.fuzz_inputs import Target, inputs
+from tests.property.fuzz_targets import structs_of_domain, targets
 
 INPUTS = 500
 CPU_S_MAX = 1.0

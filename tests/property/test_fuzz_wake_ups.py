@@ -19,13 +19,13 @@ import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
-from wake_commands import REQUESTS, RULES, Command, commands, of
-from wake_examples import FILLED
-from wake_queries import BLOCKING, FIELDS
-from wake_watchers import RESTORE_S, WRITE_S, WatchedServer
 
-from proconsul.domain.messages import MessageType as Type
+from proconsul.domain.log.messages import MessageType as Type
 from proconsul.testing.virtual_time import VirtualTimeLoop
+from tests.property.wake_commands import REQUESTS, RULES, Command, commands, of
+from tests.property.wake_examples import FILLED
+from tests.property.wake_queries import BLOCKING, FIELDS
+from tests.property.wake_watchers import RESTORE_S, WRITE_S, WatchedServer
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 _SETTINGS = settings(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proconsul.domain import history as h
+from proconsul.domain.federation import history as h
 
 
 def link(unix_s: float, state: str, to: str = "dc2") -> h.Change:

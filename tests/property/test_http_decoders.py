@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 
-from http_fake_agent import FakeAgent
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
-from proconsul.domain.json_decode import decode_service_definition
 from proconsul.interfaces.http.query import clean_path
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from tests.support.http_fake_agent import FakeAgent
 
 QUICK = settings(max_examples=150, deadline=None)
 JSON = st.recursive(

@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import aclosing
 
 import pytest
-from wake_commands import RULES, Command
-from wake_examples import CHANGES, FILLED
-from wake_queries import ALWAYS_EMPTY, BLOCKING
-from wake_watchers import WRITE_S, WatchedServer
 
 from proconsul.testing import virtual_time
+from tests.property.wake_commands import RULES, Command
+from tests.property.wake_examples import CHANGES, FILLED
+from tests.property.wake_queries import ALWAYS_EMPTY, BLOCKING
+from tests.property.wake_watchers import WRITE_S, WatchedServer
 
 
 async def _changed_methods(

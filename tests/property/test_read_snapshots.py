@@ -11,9 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.catalog.types import (
+    DeregisterRequest,
+    HealthCheck,
+    NodeService,
+    RegisterRequest,
+)
+from proconsul.domain.kv.types import DirEntry, KVSRequest, TombstoneRequest
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state import kv, snapshot
 from proconsul.state.catalog import results as catalog_results
 from proconsul.state.fsm import Fsm

@@ -19,27 +19,27 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from replication_support import MASTER, RULES, Datacenter, Pair, federated
 
-from proconsul.domain import ca_config
-from proconsul.domain import intention as ixn
 from proconsul.domain.acl import types as t
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.connect import CAConfiguration
-from proconsul.domain.discovery_chain.types import ChainEntries
-from proconsul.domain.federation import FederationState
-from proconsul.domain.messages import MessageType, encode_command
-from proconsul.federation.replicator import FOREIGN_PRIMARY
+from proconsul.domain.federation.states import FederationState
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.ca import config as ca_config
+from proconsul.domain.mesh.ca.types import CAConfiguration
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
+from proconsul.server.replication.replicator import FOREIGN_PRIMARY
 from proconsul.state.config_graph import compiled
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
+from tests.support.replication_support import MASTER, RULES, Datacenter, Pair, federated
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SERVICES = ("shop", "spare", "db", "web")

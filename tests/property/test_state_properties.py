@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.domain.kv import DirEntry, KVSRequest
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
-from wake_commands import IDS, KEYS, RULES, Command, proxy
-
-from proconsul.domain import catalog as c
-from proconsul.domain import connect as ca
-from proconsul.domain import coordinate, federation, intention, kv, prepared_query, session
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.config_entries import kinds as k
-from proconsul.domain.config_entries.destination import DestinationConfig
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.messages import MessageType as Type
+from proconsul.domain.catalog import coordinate
+from proconsul.domain.catalog import types as c
+from proconsul.domain.federation import states as federation
+from proconsul.domain.kv import session
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType as Type
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.config_entries import kinds as k
+from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.intentions import types as intention
+from proconsul.domain.mesh.virtual_ips import ENABLED
+from proconsul.domain.queries import types as prepared_query
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.domain.virtual_ips import ENABLED
+from tests.property.wake_commands import IDS, KEYS, RULES, Command, proxy
 
 
 def _key(op: str, key: str) -> Command:

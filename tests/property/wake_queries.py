@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from wake_commands import IDS, KEYS, TREES
-
-from proconsul.domain import mesh_requests as mr
+from proconsul.domain.mesh import requests as mr
 from proconsul.domain.options import QueryMeta
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
+from tests.property.wake_commands import IDS, KEYS, TREES
 
 NEVER_BLOCK = frozenset({
     methods.TXN_READ, methods.ACL_POLICY_RESOLVE, methods.ACL_ROLE_RESOLVE, methods.ACL_GET_POLICY,

@@ -6,14 +6,13 @@ import asyncio
 from contextlib import closing, suppress
 from typing import Any
 
-from http_in_memory import HttpInMemory
-from wake_queries import FIELDS
-
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
 from proconsul.server.streaming.topics import Subject, Topic
+from tests.property.wake_queries import FIELDS
+from tests.support.http_in_memory import HttpInMemory
 
 _NAMES = sorted({fields["service_name"] for fields in FIELDS[methods.HEALTH_SERVICE_NODES]})
 SUBJECTS = [

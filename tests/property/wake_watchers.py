@@ -8,25 +8,25 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from http_in_memory import HttpInMemory
 from msgspec.structs import asdict, replace
-from views_in_memory import ClientInMemory
-from wake_commands import IDS, Command
-from wake_queries import BLOCKING, FIELDS, PATHS
-from wake_subscribers import Subscribers
 
-from proconsul.agent import cache_types
-from proconsul.agent.cache import Cache, CacheOptions
-from proconsul.agent.views.health import ViewResponse
-from proconsul.domain import connect as ca
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.messages import MessageType as Type
+from proconsul.domain.log.messages import MessageType as Type
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.reads.agent_cache import types as cache_types
+from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
+from tests.property.wake_commands import IDS, Command
+from tests.property.wake_queries import BLOCKING, FIELDS, PATHS
+from tests.property.wake_subscribers import Subscribers
+from tests.support.http_in_memory import HttpInMemory
+from tests.support.views_in_memory import ClientInMemory
 
 WRITE_S, RESTORE_S = 0.6, 5.0
 """The virtual time in which all watchers must have noticed a write, and a restore."""

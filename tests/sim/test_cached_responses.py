@@ -11,19 +11,17 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
-from endpoint_support import registration
-from http_in_memory import HttpInMemory
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
-from proconsul.domain import kv
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.base import NIL, encode, raw_bytes
-from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.coordinate import Coordinate, CoordinateUpdateRequest
+from proconsul.domain.kv import types as kv
+from proconsul.domain.kv.session import Session, SessionRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import QueryOptions, ServiceSpecificRequest
-from proconsul.domain.session import Session, SessionRequest
 from proconsul.net.http import Response
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
@@ -34,6 +32,8 @@ from proconsul.runtime import encoder
 from proconsul.state.tables import Tables
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import encode_time
+from tests.support.endpoint_support import registration
+from tests.support.http_in_memory import HttpInMemory
 
 STEPS = 400
 POLICY = "5a000000-0000-0000-0000-000000000001"

@@ -7,11 +7,11 @@ the core does not need what was taken out.
 from __future__ import annotations
 
 import pytest
-from raft_mutations import MUTATIONS, Mutation, plant
 
 from proconsul.raft.core import replication
 from proconsul.raft.core.types import RaftError
 from proconsul.testing.raftsim.world import run_seed
+from tests.sim.raft_mutations import MUTATIONS, Mutation, plant
 
 RUNS = 60
 

@@ -11,7 +11,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from e2e_support import agents_in
+
+from tests.e2e.e2e_support import agents_in
 
 _README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 

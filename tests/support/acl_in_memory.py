@@ -7,14 +7,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from endpoint_support import ServerInMemory
-
 from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.rpc.table import Method
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
+from tests.support.endpoint_support import ServerInMemory
 
 NOW_NS = 1_700_000_000_000_000_000
 

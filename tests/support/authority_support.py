@@ -13,21 +13,21 @@ from typing import Any
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
-from proconsul.domain import connect as ca
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.spiffe import AgentId, SpiffeServiceId
-from proconsul.federation.replicator import ReplicationSource
+from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.ca.secondary import SecondaryCa
+from proconsul.mesh.ca.signing import LeafSigner
 from proconsul.pki.ca import Subject, leaf_request
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.server.ca.authority import CertificateAuthority
-from proconsul.server.ca.secondary import SecondaryCa
-from proconsul.server.ca.signing import LeafSigner
-from proconsul.server.primary.source import Primary
+from proconsul.server.replication.replicator import ReplicationSource
+from proconsul.server.replication.source import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
@@ -124,7 +124,7 @@ class Datacenter:
 
     async def rotate(self, **config: Any) -> None:
         """New settings; by default with a new key."""
-        from proconsul.domain.ca_config import DEFAULTS
+        from proconsul.domain.mesh.ca.config import DEFAULTS
 
         given = config or {"PrivateKey": key_pem_of(generate())}
         await self.ca.update_configuration(

@@ -10,10 +10,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from federation_support import run
 from typing_extensions import override
 
 from proconsul.cluster.discovery.resolver import Discover, default_providers
+from tests.support.federation_support import run
 
 Query = dict[str, list[str]]
 Answer = tuple[int, str, str]

@@ -11,12 +11,13 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.router import Router
-from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.catalog import types as c
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.federation.states.endpoints import federation_states
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.table import Call, EndpointTable, Method
@@ -24,13 +25,12 @@ from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
-from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.in_flight import WritesInFlight
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
-from proconsul.server.primary.source import Primary
-from proconsul.server.primary.tracker import RoleTracker
+from proconsul.server.replication.source import Primary
+from proconsul.server.roles import RoleTracker
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError

@@ -12,28 +12,28 @@ from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
-from server_support import LOOPBACK, gossip, identity, server_config
 
 from proconsul.acl.settings import AclSettings
+from proconsul.app.server import Server
 from proconsul.cluster import tls_files
-from proconsul.cluster.enrolment import enrol
-from proconsul.domain.agent_ca import AgentName, Issued
-from proconsul.domain.catalog import NodeService, RegisterRequest
-from proconsul.domain.enrolment import Applicant, Enrolment, token_kinds
-from proconsul.domain.invitations import InvitationLine, InvitationSummary, InviteRequest
-from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.domain.catalog.types import NodeService, RegisterRequest
+from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.invitations import InvitationLine, InvitationSummary, InviteRequest
+from proconsul.domain.enrolment.machines import Applicant, Enrolment, token_kinds
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment.client import enrol
+from proconsul.enrolment.sites import primary_gateways
 from proconsul.net.tls_config import TlsConfig
 from proconsul.pki.agent_ca import new_key, signing_request
 from proconsul.rpc import methods
-from proconsul.server.enrolment.sites import primary_gateways
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.sni_gateway import SniGateway
 from proconsul.testing.waiting import until
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.wire.memberlist_crypto import Keyring
+from tests.support.server_support import LOOPBACK, gossip, identity, server_config
 
 ROOT = "aaaaaaaa-0000-4000-8000-000000000001"
 GOSSIP_KEY = base64.b64encode(b"k" * 32).decode()

@@ -9,18 +9,18 @@ from dataclasses import dataclass, field
 
 import uvloop
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CheckServiceNode,
     HealthCheck,
     Node,
     NodeService,
     ServiceAddress,
 )
-from proconsul.domain.federation import FederationState
+from proconsul.domain.federation.states import FederationState
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tls_config import TlsConfig, TlsContexts
-from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
-from proconsul.rpc.server_session import RpcServerSession
+from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener
+from proconsul.rpc.server.session import RpcServerSession
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import CertificateFiles

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from memory_stream import memory_pair
-
 from proconsul.gossip.transport import GossipBindError, OnPacket, OnStream
 from proconsul.net.stream import PeerInfo, Stream, StreamError
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
+from tests.support.memory_stream import memory_pair
 
 
 class MemoryNetwork:

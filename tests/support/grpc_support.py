@@ -14,8 +14,8 @@ from h2 import events
 from h2.connection import H2Connection
 
 from proconsul.net.stream import Stream
+from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.server.grpc.services import SUBSCRIBE
 from proconsul.wire import protobuf
 from proconsul.wire.protobuf import ProtoReader, read_fields

@@ -6,12 +6,11 @@ import asyncio
 import json
 from typing import Any
 
-from http_fake_agent import FakeAgent
-
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from tests.support.http_fake_agent import FakeAgent
 
 
 def make(agent: FakeAgent | None = None, **config: Any) -> tuple[HttpApi, FakeAgent]:

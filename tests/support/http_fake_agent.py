@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 
 from proconsul.agent.local_state import LocalState, LocalStateError
-from proconsul.domain import catalog as c
-from proconsul.domain import federation as f
-from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import NOBODY, AllowAll, Authorizer
-from proconsul.domain.definitions import UnknownIdError
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import UnknownIdError
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
+from proconsul.domain.federation import states as f
+from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics

@@ -8,18 +8,20 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from endpoint_support import ServerInMemory
-from http_asking import ask
 from msgspec.structs import replace
 
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.server_core import ServerCore
-from proconsul.domain import kv
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.app.server_core import ServerCore
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.mesh.ca.endpoints import certificate_authority
+from proconsul.mesh.config_entries.endpoints import config_entries
+from proconsul.mesh.intentions.endpoints import intentions
+from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.net.http import Request, Response
 from proconsul.rpc.conditional import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -28,11 +30,9 @@ from proconsul.rpc.table import EndpointTable
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
-from proconsul.server.ca.endpoints import certificate_authority
-from proconsul.server.catalog.virtual_ips import virtual_ips
-from proconsul.server.config_entries.endpoints import config_entries
-from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.queries.endpoints import prepared_queries
+from tests.support.endpoint_support import ServerInMemory
+from tests.support.http_asking import ask
 
 
 class HttpInMemory:

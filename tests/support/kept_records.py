@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Any
 
-from proconsul.domain.config_entries.messages import open_request
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.state.fsm import Fsm
 from proconsul.state.restore import split_records
 from proconsul.wire.msgpack import unpack_large

@@ -8,9 +8,8 @@ from collections.abc import Awaitable
 from types import FrameType
 from typing import Any
 
-from scheduling import use_clock
-
 from proconsul.util.steps import Steps
+from tests.support.scheduling import use_clock
 
 LINE_S = 2e-6
 """A slice of `Scheduler` has a thousand lines, and its budgets are not reached."""

@@ -16,9 +16,9 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 )
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
-from proconsul.envoy.clusters import new_cluster, socket_address, with_endpoints
-from proconsul.envoy.endpoints import ClusterEndpoint, Priority
-from proconsul.envoy.resources import ResourceSet, XdsResource, pack
+from proconsul.mesh.envoy.clusters import new_cluster, socket_address, with_endpoints
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.resources import ResourceSet, XdsResource, pack
 from proconsul.testing.certs import CertificateFiles
 
 NAME = "entrance"

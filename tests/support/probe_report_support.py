@@ -1,18 +1,18 @@
-"""Servers whose answers to `diagnostics/probes` a test can set."""
+"""Servers whose answers to `federation/status/overview` a test can set."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any
 
-from proconsul.diagnostics.probes.client import ProbeClient
-from proconsul.domain.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
-from proconsul.domain.history import LastKnown
-from proconsul.domain.operator import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
-from proconsul.federation import reports
+from proconsul.domain.federation.history import LastKnown
+from proconsul.domain.operator.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
+from proconsul.federation.status import reports
+from proconsul.federation.status.documents import encoded
+from proconsul.federation.status.overview.client import ProbeClient
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.server.reports.documents import encoded
 
 GATEWAY = "10.0.0.9:8443"
 PEERS = [RaftServer(node, node, leader=node == "s1", voter=True) for node in ("s1", "s2", "s3")]

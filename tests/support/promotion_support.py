@@ -10,20 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
-from server_support import gossip, identity, server_config
 
 from proconsul.acl.settings import AclSettings
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.promotion import PromotionPlan
+from proconsul.app.server import Server
+from proconsul.domain.federation.promotion import PromotionPlan
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.federation.primary.promotion.conflicts import saved
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.server.config import ServerConfig
-from proconsul.server.promotion.conflicts import saved
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+from tests.support.server_support import gossip, identity, server_config
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 ACL = AclSettings(enabled=True, default_policy="deny", token_replication=True)

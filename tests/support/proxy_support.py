@@ -11,23 +11,23 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.agent.local_state import LocalState
-from proconsul.agent.proxies.environment import ProxyEnvironment
-from proconsul.agent.proxies.queries import ProxyQueries
-from proconsul.agent.proxies.source import ProxySource
-from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.requests import ACLTokenResponse
-from proconsul.domain.config_entries.messages import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.mesh.ca.types import IndexedCARoots, IssuedCert
+from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryResponse,
     IndexedConfigEntries,
     ServiceConfigResponse,
 )
-from proconsul.domain.connect import IndexedCARoots, IssuedCert
-from proconsul.domain.discovery_chain import types as chains
-from proconsul.domain.discovery_chain.compile import compile_chain
-from proconsul.domain.errors import AclNotFoundError
-from proconsul.domain.intention import IndexedIntentionMatches
-from proconsul.envoy.resources import ResourceSet
+from proconsul.domain.mesh.discovery_chain import types as chains
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.queries import ProxyQueries
+from proconsul.mesh.proxycfg.source import ProxySource
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope

@@ -15,16 +15,24 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from endpoint_support import ServerInMemory
 from msgspec.structs import replace
 
 from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
-from proconsul.domain import intention as ixn
 from proconsul.domain.acl import types as t
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.federation.primary.fence import WriteFence
+from proconsul.federation.primary.following import replication
+from proconsul.federation.states.endpoints import federation_states
+from proconsul.federation.status.port import FederationPort
+from proconsul.mesh.ca.endpoints import certificate_authority
+from proconsul.mesh.ca.handover import PROPAGATION_S
+from proconsul.mesh.config_entries.endpoints import config_entries
+from proconsul.mesh.config_entries.transition import content
+from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -32,20 +40,12 @@ from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
-from proconsul.server.ca.endpoints import certificate_authority
-from proconsul.server.ca.handover import PROPAGATION_S
-from proconsul.server.config_entries.endpoints import config_entries
-from proconsul.server.config_entries.transition import content
-from proconsul.server.federation_states.endpoints import federation_states
-from proconsul.server.federation_states.port import FederationPort
-from proconsul.server.intentions.endpoints import intentions
-from proconsul.server.primary.fence import WriteFence
-from proconsul.server.replication.endpoints import replication
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.steps import run_to_completion
+from tests.support.endpoint_support import ServerInMemory
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'

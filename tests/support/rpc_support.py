@@ -15,8 +15,8 @@ from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.limits import SharedLimits
-from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
-from proconsul.rpc.server_session import RpcServerSession
+from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener
+from proconsul.rpc.server.session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import botocore.session
-from agent_support import free_address, until
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from proconsul.testing import peers
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.ports import free_port
+from tests.interop.agent_support import free_address, until
 
 BUCKET, KEY_ID, SECRET = "backups", "KEYOFTHETESTS", "secret/of+the-tests"
 

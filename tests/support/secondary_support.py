@@ -9,13 +9,13 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.cluster.rate import RateLimiter
-from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import ReplicationStatus, RoundProgress
 from proconsul.rpc.table import Method
-from proconsul.server.primary.source import Primary
+from proconsul.server.replication.replicator import ReplicationStatus, RoundProgress
+from proconsul.server.replication.source import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
 from proconsul.agent.config import ClientConfig
+from proconsul.app.server import Server
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
 from proconsul.gossip.core.memberlist.config import consul_lan_config
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.server.config import ServerConfig
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.ports import free_port
 

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
-from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import Table

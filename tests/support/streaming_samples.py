@@ -12,19 +12,18 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from grpc_support import connected
-
 from proconsul.domain.base import decode, encode
-from proconsul.domain.catalog import IndexedCheckServiceNodes
-from proconsul.domain.config_entries.messages import IndexedConfigEntries
+from proconsul.domain.catalog.types import IndexedCheckServiceNodes
+from proconsul.domain.mesh.config_entries.messages import IndexedConfigEntries
+from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
-from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.server.grpc.messages import KINDS, encode_update
 from proconsul.server.grpc.schema import SCHEMA
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import WireError
 from proconsul.wire.netrpc import encode_request, response_decoder
 from proconsul.wire.protobuf import read_fields
+from tests.support.grpc_support import connected
 
 RECORDING = Path(__file__).parents[1] / "golden/streaming/events.json"
 

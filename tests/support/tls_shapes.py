@@ -30,7 +30,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
 
 NAME = "server.dc1.consul"
 STRICTER = ("rsa1024", "any purpose", "unfit key usage", "wrong key ID")
-"""Certificates that only Go accepts (docs/divergence.md)."""
+"""Certificates that only Go accepts (docs/reference/divergence.md)."""
 _KEYS = ("p256", "p384", "p521", "rsa2048", "ed25519")
 _NAMES = {
     "all": (NAME, "localhost", "127.0.0.1"),

@@ -1,4 +1,4 @@
-"""A real Vault with TLS, and the policy of docs/vault.md for the mesh's CA."""
+"""A real Vault with TLS, and the policy of docs/how-to/vault.md for the mesh's CA."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.ports import free_port
 
 NAME = "server.vault.consul"
-GUIDE = Path(__file__).parents[2] / "docs" / "vault.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "how-to/vault.md"
 
 
 class Vault:

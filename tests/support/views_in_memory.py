@@ -9,22 +9,20 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
-from http_in_memory import HttpInMemory
-
-from proconsul.agent.cache import Cache, CacheOptions
 from proconsul.agent.client import ClientCore
-from proconsul.agent.views.health import HealthViews
-from proconsul.domain import catalog as c
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.base import decode, encode
-from proconsul.domain.messages import MessageType as Type
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.subscriptions import ViewEvent
+from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.subscriptions import ViewEvent
 from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
 from proconsul.rpc.errors import DeadlineError
 from proconsul.rpc.table import Call, EndpointTable
@@ -33,6 +31,7 @@ from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
+from tests.support.http_in_memory import HttpInMemory
 
 ID = "11111111-1111-1111-1111-111111111111"
 

@@ -7,28 +7,30 @@ from datetime import UTC, datetime
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
-from endpoint_support import ServerInMemory, registration
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.explanation import collector, facts
 from proconsul.diagnostics.explanation.report import Report
-from proconsul.domain import catalog, connect, intention
 from proconsul.domain.acl import enforce
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import NoPathToDatacenterError
-from proconsul.domain.federation import FederationState, FederationStateRequest
-from proconsul.domain.messages import MessageType
+from proconsul.domain.federation.states import FederationState, FederationStateRequest
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import types as connect
+from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.intentions import types as intention
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.spiffe import SigningId
+from proconsul.mesh.config_entries.endpoints import config_entries
+from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.pki.ca import create_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
-from proconsul.server.config_entries.endpoints import config_entries
-from proconsul.server.intentions.endpoints import intentions
+from tests.support.endpoint_support import ServerInMemory, registration
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 CLUSTER = "11111111-2222-3333-4444-555555555555"

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgpack
 import pytest
-from memory_stream import memory_pair
 
 from proconsul.agent.checks import network as probes
 from proconsul.domain.acl.translate import translate_legacy_rules
@@ -19,6 +18,7 @@ from proconsul.util.address import excess_in_target, is_resolvable
 from proconsul.util.errors import WireError
 from proconsul.wire import dns, hcl
 from proconsul.wire.msgpack import unpack, unpack_text
+from tests.support.memory_stream import memory_pair
 
 FOREIGN_NAME = "".join(chr(0x4E00 + number) for number in range(200))
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.agent.checks.network import http_probe
-from proconsul.domain.validate import check_node_meta
+from proconsul.domain.catalog.validate import check_node_meta
 from proconsul.interfaces.http.request_log import REASON_CHARS_MAX, failed_request
 from proconsul.net.http import Request
 from proconsul.telemetry import logs

@@ -14,14 +14,14 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings_of
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
+from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     CONSUL_SERVICE,
     HealthCheck,
     NodeService,
     is_reserved_check,
 )
-from proconsul.domain.definitions import CheckType, UnknownIdError
 from proconsul.domain.errors import DomainError, MissingPermissionError, PermissionDeniedError
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower

@@ -16,7 +16,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.agent.access import Access
-from proconsul.agent.cache import Cache
+from proconsul.agent.certificate_reporter import CertificateReporter
 from proconsul.agent.certificates import CertificateWatch
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import CoordinateSender
@@ -24,9 +24,6 @@ from proconsul.agent.core import AgentCore
 from proconsul.agent.events import FiredEvent, UserEvents
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
-from proconsul.agent.mesh.certificate_reporter import CertificateReporter
-from proconsul.agent.mesh.connect import AgentConnect
-from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
 from proconsul.agent.services.guarded import GuardedRegistrations
@@ -36,10 +33,13 @@ from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokenKind, AgentTokens
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
+from proconsul.mesh.ca.leaf import LeafManager
+from proconsul.mesh.connect import AgentConnect
+from proconsul.reads.agent_cache.cache import Cache
 from proconsul.runtime.clock import SystemClock
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics

@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
-from proconsul.domain.bounds import size_of
-from proconsul.domain.catalog import HealthCheck, NodeService
-from proconsul.domain.definitions import CheckType, DefinitionError
+from proconsul.domain.catalog.bounds import size_of
+from proconsul.domain.catalog.definitions import CheckType, DefinitionError
+from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.runtime.budget import ByteBudget
 from proconsul.util.goquote import go_quote
 

@@ -18,8 +18,6 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.config import ClientConfig
 from proconsul.agent.server_calls import ServerCalls
-from proconsul.agent.views.health import HealthViews
-from proconsul.agent.views.route import ViewRoute
 from proconsul.cluster.pools import make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
@@ -28,24 +26,26 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.domain import errors
 from proconsul.domain.base import encode
-from proconsul.domain.definitions import DefinitionError
-from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
-from proconsul.domain.promotion import RolesRequest
-from proconsul.domain.roles import Promotion
-from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.catalog.definitions import DefinitionError
+from proconsul.domain.federation.promotion import RolesRequest
+from proconsul.domain.federation.roles import Promotion
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.reads.views.health import HealthViews
+from proconsul.reads.views.route import ViewRoute
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import Destination, HopError
-from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.limits import Rates
-from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.loops import LoopThread
@@ -55,7 +55,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.server.gateway_federation import Federation
+    from proconsul.federation.transport.gateway_federation import Federation
 
 log = logging.getLogger("proconsul.client")
 

@@ -9,11 +9,11 @@ from typing import Any, ClassVar
 from msgspec import Struct, field
 
 from proconsul.acl.settings import AclSettings
-from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.domain.catalog import Locality
+from proconsul.domain.catalog.types import Locality
+from proconsul.reads.agent_cache.cache import CacheOptions
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.util import defaults
 from proconsul.util.section import Section

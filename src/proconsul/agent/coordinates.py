@@ -9,7 +9,7 @@ from typing import Any
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
-from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
+from proconsul.domain.catalog.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

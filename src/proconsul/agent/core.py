@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING, Any, Protocol
 from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use
-from proconsul.agent.views.health import HealthViews
 from proconsul.cluster.router import Router
-from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
-from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
+from proconsul.reads.views.health import HealthViews
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.limits import Rates
-from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.rpc.table import Method, RequestT, ResponseT
 
 if TYPE_CHECKING:
-    from proconsul.server.gateway_federation import Federation
+    from proconsul.federation.transport.gateway_federation import Federation
 
 
 class AgentCore(Protocol):

@@ -14,15 +14,15 @@ from collections.abc import Callable, Iterable
 import msgspec
 from msgspec import Raw, field
 
+from proconsul.domain.api.events import event_index
 from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
-from proconsul.domain.catalog import NodeService
+from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.errors import DomainError
-from proconsul.domain.events import event_index
-from proconsul.domain.operator import USER_EVENT_PREFIX
-from proconsul.domain.regexp import (
+from proconsul.domain.golang.regexp import (
     RegexpError,
     compile_regexp,
 )
+from proconsul.domain.operator.types import USER_EVENT_PREFIX
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.runtime.scheduler import start_steps
 from proconsul.util.errors import WireError

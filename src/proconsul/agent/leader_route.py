@@ -15,8 +15,8 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
-from proconsul.rpc.cross_dc import CALL_S
-from proconsul.rpc.pool import ConnectionPool
+from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 

@@ -6,7 +6,7 @@ import logging
 
 from proconsul.agent.access import Access, Visible
 from proconsul.agent.core import AgentCore
-from proconsul.domain.definitions import DefinitionError
+from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.gossip.core.serf import Member, SerfError
 from proconsul.gossip.pool import GossipPool
 

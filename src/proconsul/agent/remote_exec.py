@@ -24,7 +24,7 @@ from proconsul.agent.events import FiredEvent
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.identity import Identity
 from proconsul.domain.base import prepared
-from proconsul.domain.kv import (
+from proconsul.domain.kv.types import (
     KV_LOCK,
     DirEntry,
     KeyRequest,

@@ -22,10 +22,10 @@ from proconsul.domain import errors
 from proconsul.domain.base import decode, encode
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
-from proconsul.rpc.cross_dc import CALL_S, deadline_of
+from proconsul.rpc.client.pool import ConnectionPool, Finish
 from proconsul.rpc.etag import Revalidated, TaggedRead, etag_of, report
-from proconsul.rpc.outcome import error_for_caller, may_repeat
-from proconsul.rpc.pool import ConnectionPool, Finish
+from proconsul.rpc.routing.cross_dc import CALL_S, deadline_of
+from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Method, QueryT, RequestT, ResponseT, Routing
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import throttle

@@ -49,10 +49,10 @@ from proconsul.telemetry.runtime_metrics import RuntimeMetrics
 from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
-    from proconsul.agent.renewal import CertificateRenewer
     from proconsul.app.dns import DnsInterface
     from proconsul.audit.calls import RpcAudit
+    from proconsul.enrolment.agent_ca.client import CertificateRenewer
+    from proconsul.enrolment.auto_encrypt import AutoEncrypt
 
 log = logging.getLogger("proconsul.agent")
 
@@ -170,8 +170,8 @@ class _Process:
             client = replace(build.client_config(config), identity=identity)
             return ClientCore(client, build.tls_config(config), metrics, limit)
         # Clients do not load this, since it is most of the program and there are many of them.
-        from proconsul.agent.server_core import ServerCore
         from proconsul.app import last_seen
+        from proconsul.app.server_core import ServerCore
 
         settings = build.server_config(config, lambda: self._tokens.replication)
         if (data_dir := settings.data_dir) is not None:

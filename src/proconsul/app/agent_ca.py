@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
-from proconsul.agent.renewal import CertificateRenewer
 from proconsul.config.model import AgentConfig
+from proconsul.enrolment.agent_ca.client import CertificateRenewer
 
 if TYPE_CHECKING:
-    from proconsul.agent.server_core import ServerCore
+    from proconsul.app.server_core import ServerCore
 
 
 def create_renewer(
@@ -23,7 +23,7 @@ def create_renewer(
     core, tls, issue = agent.core, agent.core.tls, None
     assert tls is not None
     if config.server:
-        from proconsul.server.agent_ca import signing
+        from proconsul.enrolment.agent_ca import signing
 
         issue = partial(signing.issue, cast("ServerCore", core).server.context)
     metric, remedy = "consul.agent.tls.ca.expiry", "run `proconsul tls ca rotate`"

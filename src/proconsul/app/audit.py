@@ -13,7 +13,7 @@ from proconsul.audit.log import AuditEvent, AuditLog
 from proconsul.config.model import AgentConfig
 
 if TYPE_CHECKING:
-    from proconsul.agent.server_core import ServerCore
+    from proconsul.app.server_core import ServerCore
 
 
 def attach_audit(agent: Agent, config: AgentConfig) -> RpcAudit:

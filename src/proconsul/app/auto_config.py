@@ -16,15 +16,15 @@ from proconsul.cluster.rate import Backoff
 from proconsul.config.auto_config import FILE, received, received_token
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
-from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.base import decode, encode
-from proconsul.domain.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.net.dns_exchange import lookup_host
 from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
-from proconsul.rpc.enrolment import CALL_S
-from proconsul.rpc.insecure import InsecureCaller
 from proconsul.rpc.methods import AUTO_CONFIG_INITIAL, AUTO_CONFIG_REQUEST
+from proconsul.rpc.server.enrolment import CALL_S
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from proconsul import CONSUL_VERSION
 from proconsul.acl.settings import AclSettings
-from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls
 from proconsul.agent.config import AgentSettings, ClientConfig
 from proconsul.agent.tokens import AgentTokenKind
@@ -16,12 +15,13 @@ from proconsul.app.gossip import lan_settings, wan_settings
 from proconsul.cluster.identity import Identity
 from proconsul.config.model import AgentConfig
 from proconsul.config.tls import openssl_ciphers
-from proconsul.domain.catalog import Locality
-from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
-from proconsul.domain.json_decode import decode_service_definition, decode_struct
-from proconsul.domain.operator import AutopilotConfig
+from proconsul.domain.api.json_decode import decode_service_definition, decode_struct
+from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.catalog.types import Locality
+from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.raft.core.types import Config as RaftConfig
+from proconsul.reads.agent_cache.cache import CacheOptions
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.limits import Rates
 from proconsul.server.config import ServerConfig

@@ -18,7 +18,7 @@ from proconsul.agent.sync.delivery import WAIT_S_MAX
 from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.domain.base import decode, encode
-from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
+from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods

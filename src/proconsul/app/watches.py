@@ -18,8 +18,8 @@ from msgspec import Struct
 
 from proconsul.agent.checks.network import ProbeError, http_probe
 from proconsul.agent.checks.scripts import OutputTail
+from proconsul.domain.api.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Request, Response
 from proconsul.runtime.scope import TaskScope

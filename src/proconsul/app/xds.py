@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.model import AgentConfig, ListenAddress
-from proconsul.interfaces.xds.tls_relay import TlsRelay
+from proconsul.mesh.xds.tls_relay import TlsRelay
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
-    from proconsul.agent.proxies.source import ProxySource
     from proconsul.audit.calls import RpcAudit
-    from proconsul.interfaces.xds.server import XdsConfig
+    from proconsul.mesh.proxycfg.source import ProxySource
+    from proconsul.mesh.xds.server import XdsConfig
 
 log = logging.getLogger("proconsul.agent")
 
@@ -64,9 +64,9 @@ async def _serve(
     ended: asyncio.Event,
     audit: RpcAudit | None,
 ) -> None:
-    await load("proconsul.interfaces.xds.server")
-    await load("proconsul.agent.proxies.source")
-    from proconsul.interfaces.xds.server import XdsServer
+    await load("proconsul.mesh.xds.server")
+    await load("proconsul.mesh.proxycfg.source")
+    from proconsul.mesh.xds.server import XdsServer
 
     settings = _settings(config, relay)
     async with TaskScope("proxies") as scope:
@@ -89,9 +89,9 @@ async def _serve(
 
 
 def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
-    from proconsul.agent.proxies.environment import ProxyEnvironment
-    from proconsul.agent.proxies.queries import ProxyQueries
-    from proconsul.agent.proxies.source import ProxySource
+    from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+    from proconsul.mesh.proxycfg.queries import ProxyQueries
+    from proconsul.mesh.proxycfg.source import ProxySource
 
     identity = agent.settings.identity
     environment = ProxyEnvironment(
@@ -109,7 +109,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
 
 
 def _settings(config: AgentConfig, relay: TlsRelay | None) -> XdsConfig:
-    from proconsul.interfaces.xds.server import XdsConfig
+    from proconsul.mesh.xds.server import XdsConfig
 
     return XdsConfig(
         binds=[_bind(address) for address in config.addresses.grpc],

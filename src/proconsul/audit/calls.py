@@ -16,9 +16,9 @@ from msgspec import Struct
 from proconsul.audit import objects, outcomes
 from proconsul.audit.log import AuditEvent, AuditLog
 from proconsul.domain.base import GoStruct, decode
-from proconsul.domain.decoding import token_in
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
-from proconsul.domain.txn import TxnError
+from proconsul.domain.codec.decoding import token_in
+from proconsul.domain.kv.txn import TxnError
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.admission import Respond

@@ -11,25 +11,29 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from proconsul.domain import agent_ca, catalog, connect, invitations, operator, txn
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl import types as rows
-from proconsul.domain.auto_config import AutoConfigRequest
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.service_intentions import SourceIntention
-from proconsul.domain.coordinate import CoordinateUpdateRequest
-from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceDefinition
-from proconsul.domain.enrolment import Enrolment
-from proconsul.domain.federation import FederationStateRequest
-from proconsul.domain.initial_config import InitialRequest
-from proconsul.domain.intention import Intention, IntentionRequest
-from proconsul.domain.kv import KVSRequest
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
+from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
+from proconsul.domain.enrolment import agent_ca, invitations
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest
+from proconsul.domain.enrolment.initial_config import InitialRequest
+from proconsul.domain.enrolment.machines import Enrolment
+from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan
+from proconsul.domain.federation.removal import RemovalRequest
+from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.kv import txn
+from proconsul.domain.kv.session import SessionRequest, SessionSpecificRequest
+from proconsul.domain.kv.types import KVSRequest
+from proconsul.domain.mesh.ca import types as connect
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
+from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
+from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest
+from proconsul.domain.operator import types as operator
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.prepared_query import PreparedQueryRequest
-from proconsul.domain.promotion import PromoteRequest, PromotionPlan
-from proconsul.domain.removal import RemovalRequest
-from proconsul.domain.session import SessionRequest, SessionSpecificRequest
-from proconsul.domain.virtual_ips import ManualVIPsRequest
+from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import run_steps

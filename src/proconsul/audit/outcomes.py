@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ID_ACCESSOR
-from proconsul.domain.enrolment import REFUSED
+from proconsul.domain.enrolment.machines import REFUSED
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Method
 from proconsul.runtime.clients import BUSY

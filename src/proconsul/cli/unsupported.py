@@ -19,7 +19,8 @@ _REASONS = {
     "snapshot agent": (
         "No snapshot agent is needed, because the servers take scheduled snapshots themselves. Add "
         '`snapshot_agent { snapshot { interval = "1h" } }` to the configuration of every server, then '
-        "run `proconsul reload` and `proconsul snapshot status`. docs/snapshots.md has the settings for S3."
+        "run `proconsul reload` and `proconsul snapshot status`. "
+        "docs/how-to/snapshots.md has the settings for S3."
     ),
 }
 _LISTS = (

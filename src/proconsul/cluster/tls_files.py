@@ -19,8 +19,8 @@ from typing import TypeVar
 
 import msgspec
 
-from proconsul.domain.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.domain.base import prepared
+from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
 from proconsul.util import defaults

@@ -13,7 +13,7 @@ from proconsul.config import model
 from proconsul.config.merge import Merged
 from proconsul.config.sources import ConfigSource, parse_text
 from proconsul.domain.acl.claims import JwtConfig, MappedClaims
-from proconsul.domain.auto_config import IntroRules
+from proconsul.domain.enrolment.auto_config import IntroRules
 from proconsul.util.errors import ConfigError, ProconsulError
 
 FILE = "auto-config-settings.json"

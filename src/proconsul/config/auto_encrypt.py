@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from proconsul.config import model
-from proconsul.domain import ca_config
-from proconsul.domain.vault_config import VAULT, parse_vault
+from proconsul.domain.mesh.ca import config as ca_config
+from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault
 
 
 def build(tree: Mapping[str, Any], warnings: list[str]) -> model.AutoEncryptSection:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proconsul.config.decode import Tree
 from proconsul.config.sources import ConfigSource
-from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.util import defaults
 
 RAFT_TIMEOUTS_S = {

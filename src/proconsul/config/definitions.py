@@ -12,12 +12,12 @@ from typing import Any
 
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, SERVICE, ListOf, MapOf, ValueKind
-from proconsul.domain.definitions import CheckType, DefinitionError, validate_status
+from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.api.registration import service_problem
+from proconsul.domain.catalog.definitions import CheckType, DefinitionError, validate_status
+from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import GoDecodeError
-from proconsul.domain.json_decode import decode_service_definition
-from proconsul.domain.later_fields import without_later_fields
-from proconsul.domain.registration import service_problem
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
 
@@ -148,9 +148,9 @@ def bootstrap_entries(raw: Sequence[Mapping[str, Any]], source: str) -> tuple[An
     """Returns the entries, normalised and validated. Raises SettingError with Consul's message."""
     if not raw:
         return ()
-    from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
-    from proconsul.domain.config_entries.forms import from_map
     from proconsul.domain.golang.weak_decode import WeakDecodeError
+    from proconsul.domain.mesh.config_entries.entry import ConfigEntryError, InvalidEntryError
+    from proconsul.domain.mesh.config_entries.forms import from_map
 
     entries = []
     for at, raw_entry in enumerate(raw):

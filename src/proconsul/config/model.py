@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, ClassVar
 
-from proconsul.domain.auto_config import IntroRules
-from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.enrolment.auto_config import IntroRules
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section
@@ -480,9 +480,9 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     check_definitions: tuple[Mapping[str, Any], ...]
     """Each is a body of `PUT /v1/agent/check/register`."""
     watches: tuple[Mapping[str, Any], ...]
-    """Parameters for `domain.watches.parse_watch`."""
+    """Parameters for `domain.api.watches.parse_watch`."""
     config_entries: tuple[Any, ...]
-    """The first config entries of a new primary datacenter (`domain.config_entries.kinds`)."""
+    """The first config entries of a new primary datacenter (`domain.mesh.config_entries.kinds`)."""
     central_service_config: bool
     """True if config entries also apply to the proxies that are registered with this agent."""
 

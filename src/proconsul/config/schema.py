@@ -14,9 +14,9 @@ from typing import Annotated, Any, get_args, get_origin
 from msgspec import Struct
 
 from proconsul.domain.base import non_optional
-from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceBody
+from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceBody
+from proconsul.domain.catalog.later_fields import UNSUPPORTED
 from proconsul.domain.fields import Tag, untagged
-from proconsul.domain.later_fields import UNSUPPORTED
 
 
 class ValueKind(Enum):

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 from proconsul.config.merge import Merged
-from proconsul.domain.scheduled_snapshots import S3Settings, SnapshotSchedule
+from proconsul.domain.operator.scheduled_snapshots import S3Settings, SnapshotSchedule
 
 KEY_PREFIX, DIRECTORY = "consul-snapshot", "snapshots"
 DURATION_S_MAX = 366 * 24 * 3600

@@ -16,7 +16,7 @@ from proconsul.config import agent_ca, auto_config, auto_encrypt, tls
 from proconsul.config.merge import Merged
 from proconsul.config.model import AgentConfig, ListenAddress, UiMetrics
 from proconsul.config.providers import check_providers
-from proconsul.domain.validate import check_node_meta, is_uuid
+from proconsul.domain.catalog.validate import check_node_meta, is_uuid
 from proconsul.runtime.open_files import AGENT_FILES, possible_open_files
 from proconsul.telemetry.log_outputs import FACILITIES
 from proconsul.util.address import host_port

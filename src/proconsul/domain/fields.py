@@ -1,8 +1,8 @@
 """Tags for the fields of structs, like Go's struct tags, and the function that reads a struct's declaration.
 
 A field is declared once, for example `region: Annotated[str, Tag.OMIT_EMPTY] = ""`. Its forms in msgpack
-(`domain.base`), JSON (`domain.json_view`, `domain.golang`) and configuration files (`config.schema`), its
-filter selector and its comparison all follow from that. Without tags, it takes part in all of them.
+(`domain.base`), JSON (`domain.codec.json_view`, `domain.golang`) and configuration files (`config.schema`),
+its filter selector and its comparison all follow from that. Without tags, it takes part in all of them.
 
 Names carry meaning too. `x_ns` is a duration. `raw_value` and `raw_hash` are bytes, and any other `raw_x` is
 a time. `create_index` and `modify_index` are never compared, filtered or configured.

@@ -8,8 +8,8 @@ from typing import Any, get_args
 
 from msgspec import Struct
 
-from proconsul.domain.catalog import DIRECT, STRICT, NodeService
-from proconsul.domain.federation import FederationStateRequest
+from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
+from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.domain.levels import Level
 from proconsul.util.unsupported import KINDS, NAMESPACES, asks_nothing, explain_field, explain_path

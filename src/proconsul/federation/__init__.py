@@ -1,5 +1,1 @@
-"""WAN federation through mesh gateways: finds gateways, connects through them and publishes them.
-
-`locator` chooses gateways, `dialer` and `wan_transport` connect through them. `replication` and
-`anti_entropy` keep the federation states up to date, and `status` explains which hop fails.
-"""
+"""WAN federation: the transport between datacenters, their gateways, their roles, and diagnoses."""

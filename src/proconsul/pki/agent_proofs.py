@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from proconsul.domain.agent_ca import AgentName, KnownSigner, SignedRequest, Trust
+from proconsul.domain.enrolment.agent_ca import AgentName, KnownSigner, SignedRequest, Trust
 from proconsul.pki.agent_ca import BACKDATE, URI_PREFIX, key_id_of
 from proconsul.pki.certificates import (
     CertificateError,

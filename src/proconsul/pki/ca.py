@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from proconsul.domain.spiffe import SigningId
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.pki.certificates import (
     CertificateError,
     PrivateKey,

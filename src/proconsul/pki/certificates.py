@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.x509.oid import ExtensionOID, NameOID, PublicKeyAlgorithmOID
 from msgspec import Struct
 
-from proconsul.domain.ca_config import KEY_BITS_MAX
-from proconsul.domain.spiffe import SigningId
+from proconsul.domain.mesh.ca.config import KEY_BITS_MAX
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.pki import der
 from proconsul.util.errors import ProconsulError
 

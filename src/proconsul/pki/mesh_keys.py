@@ -21,7 +21,7 @@ _BASE_36 = "0123456789abcdefghijklmnopqrstuvwxyz"
 def generate(key_type: str = "ec", bits: int = 256) -> PrivateKey:
     """Returns a new key. RSA takes up to several seconds, so call it on a thread.
 
-    Raises ValueError for a type or size that `domain.ca_config` would have refused.
+    Raises ValueError for a type or size that `domain.mesh.ca.config` would have refused.
     """
     if key_type == "rsa":
         return rsa.generate_private_key(_PUBLIC_EXPONENT, bits)

@@ -19,13 +19,13 @@ from proconsul.domain.acl.authorizer import (
     require_for_large_request,
 )
 from proconsul.domain.base import decode, encode
-from proconsul.domain.config_entries.messages import ConfigEntryRequest, count_request_values
-from proconsul.domain.decoding import (
+from proconsul.domain.codec.decoding import (
     BATCH_BYTES,
     decode_large,
     token_in,
 )
-from proconsul.domain.loose_fields import check_loose_fields
+from proconsul.domain.log.loose_fields import check_loose_fields
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, count_request_values
 from proconsul.rpc.methods import ACL_POLICY_RESOLVE, ACL_ROLE_RESOLVE, METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge

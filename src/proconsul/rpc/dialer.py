@@ -1,7 +1,7 @@
 """The interface between RPC, which needs streams to servers, and `federation`, which finds the route.
 
-`rpc` and the transports of gossip and Raft use a `Dialer`. `rpc.direct_dialer` connects directly,
-`federation.dialer` goes through mesh gateways to other datacenters. The constants follow Consul's
+`rpc` and the transports of gossip and Raft use a `Dialer`. `rpc.client.direct_dialer` connects directly,
+`federation.transport.dialer` goes through mesh gateways to other datacenters. The constants follow Consul's
 `agent/pool` (type bytes) and `pool.ALPN_*` (native TLS).
 """
 

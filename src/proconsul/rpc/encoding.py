@@ -11,7 +11,7 @@ from msgspec import UNSET, Struct
 from msgspec.structs import astuple
 
 from proconsul.domain.base import SelfMarshalled, encode
-from proconsul.domain.catalog import is_large_row
+from proconsul.domain.catalog.types import is_large_row
 from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
 

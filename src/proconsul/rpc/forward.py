@@ -3,8 +3,8 @@
 Follows `ForwardRPC` in agent/consul/rpc.go. While there is no leader, a call waits for up to
 `rpc_hold_timeout`, so that an election does not cause errors. It continues as soon as there is a leader
 that has applied all earlier commits. If another leader appears, calls to the old one are given up.
-A body is forwarded unchanged, unless this server has changed the request. `rpc.outcome` decides what may be
-repeated.
+A body is forwarded unchanged, unless this server has changed the request. `rpc.routing.outcome` decides
+what may be repeated.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from proconsul.domain.base import encode
 from proconsul.rpc import methods
 from proconsul.rpc.admission import Admission, Respond, decode_response
 from proconsul.rpc.blocking import BlockingLimits
-from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.limits import RequestLimits
-from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.read_batching import ReadBatcher
+from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
+from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Routing
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.budget import ByteBudget

@@ -6,38 +6,39 @@ from typing import Any
 
 from typing_extensions import TypeForm
 
-from proconsul.domain import agent_ca as ac
-from proconsul.domain import autopilot as ap
-from proconsul.domain import catalog as c
-from proconsul.domain import connect as ca
-from proconsul.domain import coordinate as co
-from proconsul.domain import enrolment as en
-from proconsul.domain import federation as f
-from proconsul.domain import gateways as gw
-from proconsul.domain import history as h
-from proconsul.domain import intention as ixn
-from proconsul.domain import invitations as inv
-from proconsul.domain import kv, txn
-from proconsul.domain import mesh_requests as mr
-from proconsul.domain import operator as op
 from proconsul.domain import options as o
-from proconsul.domain import prepared_query as q
-from proconsul.domain import promotion as p
-from proconsul.domain import session as ss
-from proconsul.domain import subscriptions as sub
-from proconsul.domain import virtual_ips as vip
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationResponse, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.base import GoStruct
-from proconsul.domain.config_entries import messages as ce
-from proconsul.domain.discovery_chain import types as dc
-from proconsul.domain.held_certificates import Census
-from proconsul.domain.initial_config import InitialRequest, InitialResponse
-from proconsul.domain.nearest import Neighbor
-from proconsul.domain.removal import Removal, RemovalRequest
+from proconsul.domain.catalog import coordinate as co
+from proconsul.domain.catalog import subscriptions as sub
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.enrolment import agent_ca as ac
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment import machines as en
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.held_certificates import Census
+from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.federation import history as h
+from proconsul.domain.federation import promotion as p
+from proconsul.domain.federation import states as f
+from proconsul.domain.federation.removal import Removal, RemovalRequest
+from proconsul.domain.kv import session as ss
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as kv
+from proconsul.domain.mesh import gateways as gw
+from proconsul.domain.mesh import requests as mr
+from proconsul.domain.mesh import virtual_ips as vip
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.discovery_chain import types as dc
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.operator import autopilot as ap
+from proconsul.domain.operator import types as op
+from proconsul.domain.queries import types as q
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
     REQUEST_BYTES_MAX,

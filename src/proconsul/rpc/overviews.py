@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
-from proconsul.domain import mesh_requests as mesh
-from proconsul.domain.intention import WILDCARD, IndexedIntentions, Intention
+from proconsul.domain.catalog import types as c
+from proconsul.domain.mesh import requests as mesh
+from proconsul.domain.mesh.intentions.types import WILDCARD, IndexedIntentions, Intention
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

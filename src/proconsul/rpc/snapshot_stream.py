@@ -13,7 +13,7 @@ from typing import Protocol
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
-from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
+from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError

@@ -57,7 +57,7 @@ class Cost(Enum):
     WRITE = "write", 5.0
     """A command in the log, which every server applies in one step."""
     SIGNING = "signing", 5.0
-    """A signature, on a thread. `server.ca.limits` limits how many run."""
+    """A signature, on a thread. `mesh.ca.limits` limits how many run."""
     EVERYBODY = "everybody", 5.0
     """A request to all members of a gossip pool."""
 

@@ -11,9 +11,9 @@ from msgspec import field
 from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.domain.auto_config import IntroRules
-from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotConfig
-from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.enrolment.auto_config import IntroRules
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT, AutopilotConfig
 from proconsul.net.tls_config import TlsConfig
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc.limits import Rates
@@ -22,7 +22,7 @@ from proconsul.util.address import Address
 from proconsul.util.section import Section
 
 if TYPE_CHECKING:
-    from proconsul.domain.config_entries.kinds import ConfigEntry
+    from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 
 
 class ServerConfig(Section, frozen=True):

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.versions import level_of
-from proconsul.domain.commands import adapt_command, check_command
 from proconsul.domain.errors import DomainError
 from proconsul.domain.later_use import is_portable, unstorable
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.domain.log.commands import adapt_command, check_command
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.domain.system_metadata import (
     DELETE,
     UPSERT,
@@ -27,6 +27,7 @@ from proconsul.domain.system_metadata import (
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
+from proconsul.federation.primary.fence import WriteFence
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
@@ -34,9 +35,8 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
-from proconsul.server.primary.fence import WriteFence
-from proconsul.server.primary.source import Primary
-from proconsul.server.primary.tracker import RoleTracker
+from proconsul.server.replication.source import Primary
+from proconsul.server.roles import RoleTracker
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader

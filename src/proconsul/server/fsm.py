@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics

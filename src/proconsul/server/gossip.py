@@ -22,7 +22,7 @@ from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.tags import server_tags
 
 if TYPE_CHECKING:
-    from proconsul.rpc.pool import ConnectionPool
+    from proconsul.rpc.client.pool import ConnectionPool
     from proconsul.server.context import ServerContext
     from proconsul.wire.raft import RaftPeer
 

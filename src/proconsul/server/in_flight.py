@@ -14,9 +14,14 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from proconsul.cluster.rate import Signal
-from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.messages import MessageType
-from proconsul.domain.txn import TxnRequest, writes
+from proconsul.domain.catalog.types import (
+    DeregisterRequest,
+    HealthCheck,
+    NodeService,
+    RegisterRequest,
+)
+from proconsul.domain.kv.txn import TxnRequest, writes
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.keys import uuid_key
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from proconsul.cluster.server_members import server_of
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode

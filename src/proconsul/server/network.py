@@ -6,17 +6,17 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.pool import PoolEvent
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Dialer
-from proconsul.rpc.pool import ConnectionPool
-from proconsul.server.gateway_federation import Federation
 from proconsul.server.gossip import ServerGossip
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.cluster.server_meta import ServerMeta
     from proconsul.net.tls_config import TlsContexts
-    from proconsul.rpc.direct_dialer import DirectDialer
+    from proconsul.rpc.client.direct_dialer import DirectDialer
     from proconsul.rpc.limits import ConnectionLimiter
     from proconsul.runtime.loops import EventLoop
     from proconsul.runtime.scope import TaskScope

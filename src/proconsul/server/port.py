@@ -6,24 +6,24 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.rpc import insecure
 from proconsul.rpc.batch.server import BatchStreams
-from proconsul.rpc.enrolment import serve_enrolment
-from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener, StreamSlot
-from proconsul.rpc.server_session import RpcServerSession
+from proconsul.rpc.client import insecure
+from proconsul.rpc.server.enrolment import serve_enrolment
+from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener, StreamSlot
+from proconsul.rpc.server.session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.runtime.workers import load
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
+    from proconsul.federation.transport.gateway_federation import Federation
     from proconsul.net.stream import PushStream
     from proconsul.net.tls_config import TlsContexts
     from proconsul.raft.node import RaftNode
     from proconsul.rpc.conditional import ConditionalReads
     from proconsul.rpc.forward import Forwarder
     from proconsul.server.context import ServerContext
-    from proconsul.server.gateway_federation import Federation
     from proconsul.server.operator.snapshots import Snapshots
     from proconsul.server.routes import ServerRoutes
     from proconsul.server.streaming.publisher import EventPublisher

@@ -6,15 +6,15 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Any, TypeVar
 
+from proconsul.acl.filtering import AclFilter
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.reads.query_cache import QueryCache, Scan, ScanResult
 from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.rpc.table import Call
-from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache, Scan, ScanResult
 from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.steps import Steps
 

@@ -9,7 +9,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.limits import RequestLimits
-from proconsul.rpc.outages import Outages
+from proconsul.rpc.routing.outages import Outages
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.source import everyone
 from proconsul.server.context import ServerContext

@@ -7,14 +7,14 @@ from typing import TypeAlias
 
 from msgspec import Struct, field
 
-from proconsul.federation.replicator import Replicator
 from proconsul.rpc.table import Endpoint
+from proconsul.server.replication.replicator import Replicator
 
 Work: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class Subsystem(Struct, frozen=True):
-    """`server.subsystems` lists all subsystems. The keys of loops are their names in the log."""
+    """`app.subsystems` lists all subsystems. The keys of loops are their names in the log."""
 
     endpoints: Sequence[Endpoint]
     prepare: Work | None = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.context import ServerContext
 from proconsul.state.usage import usage

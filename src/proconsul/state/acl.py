@@ -17,8 +17,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, token_of
 from proconsul.domain.base import bytes_of, decode, is_nil
-from proconsul.domain.messages import MessageType
-from proconsul.domain.unknown_fields import Unknown, decode_whole, each_with_unknown
+from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, each_with_unknown
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.errors import StateError
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table

@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from proconsul.domain.acl.types import ACLLink, ACLRole, ACLToken
-from proconsul.domain.messages import MessageType
-from proconsul.domain.session import id_problem
+from proconsul.domain.kv.session import id_problem
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.acl import BOOTSTRAP, Named
 from proconsul.state.errors import StateError
 from proconsul.state.keys import uuid_key

@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
-from proconsul.domain.decoding import decode_large
+from proconsul.domain.codec.decoding import decode_large
 from proconsul.state.errors import FsmError
 from proconsul.wire.varint import read_varint
 

@@ -11,19 +11,19 @@ from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import (
+from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.messages import (
     IndexedGenericConfigEntries,
     as_consul_checks,
     open_request,
     snapshot_record,
 )
-from proconsul.domain.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
-from proconsul.domain.config_entries.proxy_defaults import default_protocol
-from proconsul.domain.intention_mutation import written_over
-from proconsul.domain.messages import MessageType
-from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
-from proconsul.domain.virtual_ips import ENABLED_FOR_GATEWAYS
+from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
+from proconsul.domain.mesh.config_entries.proxy_defaults import default_protocol
+from proconsul.domain.mesh.intentions.mutation import written_over
+from proconsul.domain.mesh.virtual_ips import ENABLED_FOR_GATEWAYS
 from proconsul.state import config_graph, gateways, intention_graph, kept, virtual_ips
 from proconsul.state.catalog.services import retag_gateway
 from proconsul.state.errors import StateError

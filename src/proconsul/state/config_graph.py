@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import PERMISSIVE
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.discovery_chain.graph import ChainError, Graph
-from proconsul.domain.discovery_chain.types import RESOLVER, ChainEntries
+from proconsul.domain.catalog.types import PERMISSIVE
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
+from proconsul.domain.mesh.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from proconsul.domain import connect as domain
-from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
+from proconsul.domain.mesh.ca import types as domain
+from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARequest, CARoot
 from proconsul.state.errors import MISSING_CA_ROOT_ID, StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import (

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 from itertools import chain
 
-from proconsul.domain.coordinate import Coordinate, NodeCoordinate
+from proconsul.domain.catalog.coordinate import Coordinate, NodeCoordinate
 from proconsul.state.tables import COORDINATES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from proconsul.domain.federation import FederationState
+from proconsul.domain.federation.states import FederationState
 from proconsul.state.errors import StateError
 from proconsul.state.tables import FEDERATION_STATES, Tables
 from proconsul.state.transaction import Transaction

@@ -11,19 +11,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from proconsul.domain import federation as federation_domain
-from proconsul.domain import kv as kv_domain
-from proconsul.domain import session as session_domain
 from proconsul.domain.base import decode
-from proconsul.domain.catalog import DeregisterRequest
-from proconsul.domain.commands import COMMAND_TYPES
-from proconsul.domain.connect import CA_LEAF_INCREMENT_INDEX, CALeafRequest
-from proconsul.domain.federation import FederationState, FederationStateRequest
-from proconsul.domain.kv import KVSRequest, TombstoneRequest
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, explain_type
-from proconsul.domain.session import SessionRequest
+from proconsul.domain.catalog.types import DeregisterRequest
+from proconsul.domain.federation import states as federation_domain
+from proconsul.domain.federation.states import FederationState, FederationStateRequest
+from proconsul.domain.kv import session as session_domain
+from proconsul.domain.kv import types as kv_domain
+from proconsul.domain.kv.session import SessionRequest
+from proconsul.domain.kv.txn import TxnRequest
+from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
+from proconsul.domain.log.commands import COMMAND_TYPES
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, explain_type
+from proconsul.domain.mesh.ca.types import CA_LEAF_INCREMENT_INDEX, CALeafRequest
 from proconsul.domain.system_metadata import SystemMetadataRequest
-from proconsul.domain.txn import TxnRequest
 from proconsul.state import (
     acl,
     config_entries,

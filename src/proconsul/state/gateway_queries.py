@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from proconsul.domain.catalog import CheckServiceNode
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.mesh.config_entries.kinds import (
     INGRESS_GATEWAY,
     PROXY_CONFIG_GLOBAL,
     WILDCARD,
     ProxyConfigEntry,
     ServiceConfigEntry,
 )
-from proconsul.domain.config_entries.service_defaults import protocol_of
-from proconsul.domain.gateways import GatewayService
+from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.gateways import effective_links

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.base import deep_equal
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     CONSUL_SERVICE,
     NodeService,
@@ -22,8 +22,8 @@ from proconsul.domain.catalog import (
     connect_target,
     mesh_name,
 )
-from proconsul.domain.config_entries.destination import DestinationConfig
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.mesh.config_entries.kinds import (
     INGRESS_GATEWAY,
     SERVICE_DEFAULTS,
     TERMINATING_GATEWAY,
@@ -31,7 +31,7 @@ from proconsul.domain.config_entries.kinds import (
     ConfigEntry,
     ServiceConfigEntry,
 )
-from proconsul.domain.gateways import GatewayService, services_behind
+from proconsul.domain.mesh.gateways import GatewayService, services_behind
 from proconsul.state.tables import GATEWAY_SERVICES, GatewayKey, InstanceKey, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.service_defaults import protocol_of
-from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS, ChainError
-from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state.config_graph import as_consul_loads, compiled
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key

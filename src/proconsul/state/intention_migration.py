@@ -12,19 +12,19 @@ from collections.abc import Iterator
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import open_request, snapshot_record
-from proconsul.domain.decoding import decode_large
-from proconsul.domain.intention import FORMAT_ENTRIES, FORMAT_KEY
-from proconsul.domain.intention_entries import (
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.codec.unknown_fields import encode_whole
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.messages import open_request, snapshot_record
+from proconsul.domain.mesh.intentions.entries import (
     as_entries,
     for_consul,
     has_later_matchers,
     without_conditions,
 )
-from proconsul.domain.messages import MessageType
+from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.domain.unknown_fields import encode_whole
 from proconsul.state import config_entries
 from proconsul.state.intention_graph import misfit
 from proconsul.state.table import INTENTIONS, METADATA

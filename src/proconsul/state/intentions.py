@@ -8,20 +8,20 @@ from typing import NamedTuple, TypeVar, cast
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain import intention as ixn
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.codec.unknown_fields import Unknown, decode_whole
+from proconsul.domain.mesh.config_entries.kinds import (
     DELETE,
     SERVICE_INTENTIONS,
     UPSERT,
     ServiceIntentionsConfigEntry,
 )
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.decoding import decode_large
-from proconsul.domain.intention import Intention, Ranked
-from proconsul.domain.intention_entries import intention_of, intentions_of, merged
-from proconsul.domain.intention_mutation import mutated
-from proconsul.domain.mesh_requests import IntentionMatchEntry, IntentionQueryExact
-from proconsul.domain.unknown_fields import Unknown, decode_whole
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import intention_of, intentions_of, merged
+from proconsul.domain.mesh.intentions.mutation import mutated
+from proconsul.domain.mesh.intentions.types import Intention, Ranked
+from proconsul.domain.mesh.requests import IntentionMatchEntry, IntentionQueryExact
 from proconsul.state import config_entries, intention_migration
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_uuid, uuid_key

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator
 from typing import Any
 
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import open_request, snapshot_record
-from proconsul.domain.decoding import decode_large
-from proconsul.domain.messages import MessageType
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.messages import open_request, snapshot_record
 from proconsul.state.errors import StateError
 from proconsul.state.tables import CONFIG_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction

@@ -6,7 +6,7 @@ Names are keyed by `util.gocase.go_lower`.
 
 from __future__ import annotations
 
-from proconsul.domain.session import id_problem
+from proconsul.domain.kv.session import id_problem
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import equal_fold

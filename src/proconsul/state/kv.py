@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.base import has_same_bytes
-from proconsul.domain.kv import DirEntry
+from proconsul.domain.kv.types import DirEntry
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key, session_key, uuid_key
 from proconsul.state.sorted_rows import SortedRows

@@ -11,20 +11,20 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLToken
-from proconsul.domain.catalog import NodeService, RegisterRequest
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES, ConfigEntry
-from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields
-from proconsul.domain.decoding import decode_large
+from proconsul.domain.catalog.types import NodeService, RegisterRequest
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.errors import DomainError
-from proconsul.domain.kv import DirEntry
+from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.later_use import later_fields_in, unsupported_fields_in
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import MessageType
-from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.domain.query_template import compile_template
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca.vault_config import parse_vault
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
+from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, lacking_fields
+from proconsul.domain.queries.template import compile_template
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.domain.system_metadata import KEY_PREFIX
-from proconsul.domain.unknown_fields import decode_whole
-from proconsul.domain.vault_config import parse_vault
 from proconsul.state import peerings
 from proconsul.state.restore import load, split_records
 from proconsul.state.table import METADATA, TABLES

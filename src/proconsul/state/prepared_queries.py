@@ -6,18 +6,18 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
-from proconsul.domain import prepared_query as q
+from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.errors import DomainError
-from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.domain.query_template import (
+from proconsul.domain.kv.session import id_problem
+from proconsul.domain.queries import types as q
+from proconsul.domain.queries.template import (
     CompiledTemplate,
     TemplateError,
     UnsupportedTemplate,
     compile_template,
 )
-from proconsul.domain.session import id_problem
-from proconsul.domain.unknown_fields import decode_whole
-from proconsul.domain.validate import is_uuid
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.state.errors import StateError
 from proconsul.state.keys import session_key, uuid_key
 from proconsul.state.table import QUERIES

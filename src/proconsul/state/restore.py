@@ -15,16 +15,16 @@ import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
 from proconsul.domain.base import encode, prepared
-from proconsul.domain.catalog import RegisterRequest
-from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
-from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.decoding import BATCH_BYTES, decode_large
-from proconsul.domain.federation import FederationStateRequest
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType, explain_type
-from proconsul.domain.operator import AutopilotConfig
-from proconsul.domain.session import Session
-from proconsul.domain.virtual_ips import FreeVirtualIP, ServiceVirtualIP
+from proconsul.domain.catalog.coordinate import NodeCoordinate
+from proconsul.domain.catalog.types import RegisterRequest
+from proconsul.domain.codec.decoding import BATCH_BYTES, decode_large
+from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.kv.session import Session
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.messages import MessageType, explain_type
+from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARoot
+from proconsul.domain.mesh.virtual_ips import FreeVirtualIP, ServiceVirtualIP
+from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.state import (
     config_entries,
     connect,

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CRITICAL
-from proconsul.domain.session import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
+from proconsul.domain.catalog.types import CRITICAL
+from proconsul.domain.kv.session import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
 from proconsul.state import kv
 from proconsul.state.errors import MISSING_NODE, MISSING_SESSION_ID, StateError
 from proconsul.state.keys import session_key, uuid_key

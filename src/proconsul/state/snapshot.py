@@ -16,10 +16,10 @@ from msgspec import UNSET
 from msgspec.structs import astuple, replace
 
 from proconsul.domain.base import GoStruct, encode
-from proconsul.domain.catalog import HealthCheck, Node, RegisterRequest
-from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateRequest
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog.types import HealthCheck, Node, RegisterRequest
+from proconsul.domain.federation.states import FEDERATION_UPSERT, FederationStateRequest
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.messages import MessageType
 from proconsul.state import config_entries, kept, table
 from proconsul.state.catalog.indexes import for_snapshot
 from proconsul.state.chunking import ChunkAssembler

@@ -11,8 +11,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.domain.operator import AutopilotConfig, AutopilotSetConfigRequest
-from proconsul.domain.txn import TxnOp
+from proconsul.domain.kv.txn import TxnOp
+from proconsul.domain.operator.types import AutopilotConfig, AutopilotSetConfigRequest
 from proconsul.state import txn
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.catalog.queries import CatalogQueries

@@ -3,7 +3,7 @@
 A row is the struct from `domain` that RPC and HTTP use as well. It is decoded once: when a command is
 applied, or when a snapshot is restored. Fields that a later version of Consul wrote and that our struct
 lacks are kept in `Tables.unknown` under the row's key. Readers never see them. Snapshots give them back
-(`domain.unknown_fields`). So a command is applied like this:
+(`domain.codec.unknown_fields`). So a command is applied like this:
 
     request, unknown = decode_whole(body, ACLPolicyBatchSetRequest)
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
@@ -27,11 +27,11 @@ from proconsul.domain.acl.types import (
     ACLRole,
     ACLToken,
 )
-from proconsul.domain.intention import Intention
-from proconsul.domain.messages import MessageType
-from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.state.keys import uuid_key
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction

@@ -10,18 +10,18 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Node, NodeService
-from proconsul.domain.config_entries.kinds import ConfigEntry, ServiceIntentionsConfigEntry
-from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
-from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.federation import FederationState
-from proconsul.domain.gateways import GatewayService
-from proconsul.domain.intention import FORMAT_ENTRIES, FORMAT_KEY
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType
-from proconsul.domain.operator import AutopilotConfig
-from proconsul.domain.session import Session
-from proconsul.domain.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
+from proconsul.domain.catalog.coordinate import NodeCoordinate
+from proconsul.domain.catalog.types import CheckServiceNode, HealthCheck, Node, NodeService
+from proconsul.domain.federation.states import FederationState
+from proconsul.domain.kv.session import Session
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARoot
+from proconsul.domain.mesh.config_entries.kinds import ConfigEntry, ServiceIntentionsConfigEntry
+from proconsul.domain.mesh.gateways import GatewayService
+from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
+from proconsul.domain.mesh.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
+from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.gocase import go_lower
@@ -142,7 +142,7 @@ class Tables:
         self.names: dict[int, dict[str, str]] = {}
         """Keys of these rows by another field that is unique."""
         self.unknown: dict[tuple[int, Any], dict[bytes, Any]] = {}
-        """By type and key: fields of rows that our structs lack (`domain.unknown_fields`)."""
+        """By type and key: fields of rows that our structs lack (`domain.codec.unknown_fields`)."""
         self.kept: dict[int, dict[Any, bytes]] = {}
         """By type and key: the snapshot records of features that we lack (`state.kept`)."""
         self.imported: dict[str, Tables] = {}

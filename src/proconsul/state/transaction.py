@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from msgspec import UnsetType
 
-from proconsul.domain.catalog import HealthCheck
+from proconsul.domain.catalog.types import HealthCheck
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower

@@ -12,11 +12,10 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from proconsul.domain import kv as domain
 from proconsul.domain.base import NIL
-from proconsul.domain.catalog import CONSUL_SERVICE, HealthCheck, Node, NodeService
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.txn import (
+from proconsul.domain.catalog.types import CONSUL_SERVICE, HealthCheck, Node, NodeService
+from proconsul.domain.kv import types as domain
+from proconsul.domain.kv.txn import (
     TxnCheckOp,
     TxnError,
     TxnKVOp,
@@ -25,6 +24,7 @@ from proconsul.domain.txn import (
     TxnResult,
     TxnServiceOp,
 )
+from proconsul.domain.kv.types import DirEntry
 from proconsul.state import intentions, kv, sessions
 from proconsul.state.catalog import checks, nodes, services
 from proconsul.state.errors import StateError

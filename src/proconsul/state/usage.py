@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     CONSUL_SERVICE,
     INGRESS_GATEWAY,
     MESH_GATEWAY,
     TERMINATING_GATEWAY,
 )
-from proconsul.domain.operator import ServiceUsage
+from proconsul.domain.operator.types import ServiceUsage
 from proconsul.state.tables import Tables
 
 _MESH_KINDS = (CONNECT_PROXY, INGRESS_GATEWAY, MESH_GATEWAY, TERMINATING_GATEWAY)

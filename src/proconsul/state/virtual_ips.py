@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain import virtual_ips as v
-from proconsul.domain.catalog import NodeService, ServiceAddress, ServiceName, mesh_name
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.gateways import services_behind
+from proconsul.domain.catalog.types import NodeService, ServiceAddress, ServiceName, mesh_name
+from proconsul.domain.mesh import virtual_ips as v
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.gateways import services_behind
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import VIRTUAL_IPS, Tables, entry_key

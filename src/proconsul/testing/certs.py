@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from proconsul.domain.server_names import server_name
+from proconsul.domain.federation.server_names import server_name
 from proconsul.util.defaults import DOMAIN
 
 

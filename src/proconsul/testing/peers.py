@@ -13,7 +13,7 @@ from typing import NoReturn
 
 import pytest
 
-from proconsul.cli.envoy.bootstrap import find_envoy
+from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.testing.datacenters import netns
 from proconsul.util.errors import ProconsulError
 

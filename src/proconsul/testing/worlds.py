@@ -8,7 +8,8 @@
 
 PYTEST_DONT_REWRITE: tests import names from here before pytest loads the plugin, and would be warned.
 
-docs/testing.md is its manual. The names in `__all__` are public: they stay, and so do their parameters.
+docs/how-to/testing.md is its manual. The names in `__all__` are public: they stay, and so do their
+parameters.
 """
 
 from __future__ import annotations

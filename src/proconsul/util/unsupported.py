@@ -1,6 +1,7 @@
 """The features of Consul that proconsul does not have, and the names by which input asks for them.
 
-Decoders, routes and commands take their errors from here. docs/compatibility.md has a row for each feature.
+Decoders, routes and commands take their errors from here. docs/reference/compatibility.md has a row for
+each feature.
 """
 
 from __future__ import annotations

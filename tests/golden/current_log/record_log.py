@@ -12,14 +12,14 @@ from contextlib import closing
 from pathlib import Path
 
 import msgpack
-from agent_support import OURS, Agents, current, ready, synced, until
-from command_mutations import encoded
-from command_samples import CURRENT_SAMPLES, CURRENT_SETUP
-from replica_support import exchange, saved_state
 
 from proconsul.raft.store import LmdbStore
 from proconsul.wire.netrpc import encode_request
 from proconsul.wire.raft import LogType
+from tests.interop.agent_support import OURS, Agents, current, ready, synced, until
+from tests.interop.command_mutations import encoded
+from tests.interop.command_samples import CURRENT_SAMPLES, CURRENT_SETUP
+from tests.interop.replica_support import exchange, saved_state
 
 _PRIVATE_KEY = re.compile(rb"-+BEGIN EC PRIVATE KEY-+[^-]*-+END EC PRIVATE KEY-+")
 

@@ -6,9 +6,9 @@ import lzma
 from pathlib import Path
 
 import msgpack
-from replica_support import differences
 
 from proconsul.state.fsm import Fsm
+from tests.interop.replica_support import differences
 
 _RECORDING = Path(__file__).with_name("log_and_state.msgpack.xz")
 LOG, STATE = msgpack.unpackb(lzma.decompress(_RECORDING.read_bytes()))

@@ -1,6 +1,6 @@
 """Records the log of a current Consul under random writes of intentions, and its state after each write.
 
-Run it with `PYTHONPATH=tests/interop`, and the path of the binary as the only argument.
+Run it with `python -m`, and the path of the binary as the only argument.
 """
 
 from __future__ import annotations
@@ -13,12 +13,11 @@ from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from agent_support import OURS, STEADY, Agents, ready, until
-from intention_histories import ENTRIES, stored, write_randomly
-
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.raft.store import LmdbStore
 from proconsul.wire.raft import LogType
+from tests.interop.agent_support import OURS, STEADY, Agents, ready, until
+from tests.interop.intention_histories import ENTRIES, stored, write_randomly
 
 TYPES = (MessageType.INTENTION, MessageType.CONFIG_ENTRY, MessageType.SYSTEM_METADATA)
 

@@ -6,7 +6,7 @@ import json
 import lzma
 from pathlib import Path
 
-from proconsul.domain.json_view import json_view
+from proconsul.domain.codec.json_view import json_view
 from proconsul.state.fsm import Fsm
 
 

@@ -9,20 +9,23 @@ import lzma
 from pathlib import Path
 
 import pytest
-from kept_records import assert_same_records, replayed
-from replica_support import differences
 
 from proconsul.domain.base import encode
-from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.commands import check_command
-from proconsul.domain.config_entries.messages import (
+from proconsul.domain.catalog.types import (
+    DeregisterRequest,
+    HealthCheck,
+    NodeService,
+    RegisterRequest,
+)
+from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
+from proconsul.domain.levels import Level
+from proconsul.domain.log.commands import check_command
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.messages import (
     ServiceConfigResponse,
 )
-from proconsul.domain.config_entries.resolve import resolve
-from proconsul.domain.levels import Level
-from proconsul.domain.mesh_requests import ServiceConfigRequest
-from proconsul.domain.messages import MessageType
-from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest
+from proconsul.domain.mesh.config_entries.resolve import resolve
+from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.state import kept, peerings
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
@@ -34,6 +37,8 @@ from proconsul.util.steps import run_to_completion
 from proconsul.wire.msgpack import pack, unpack_large
 from proconsul.wire.protobuf import field, read_fields
 from proconsul.wire.raft import decode_entry
+from tests.interop.replica_support import differences
+from tests.support.kept_records import assert_same_records, replayed
 
 LOG, STATES = unpack_large(
     lzma.decompress(Path(__file__).with_name("history.msgpack.xz").read_bytes())

@@ -10,21 +10,21 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from replica_support import archive_of
-from server_support import running, server_config
 
+from proconsul.app.server import Server
 from proconsul.cli.main import main
 from proconsul.cli.migrate.findings import Findings, Member
 from proconsul.domain.errors import DomainError
-from proconsul.domain.kv import DirEntry, KVSRequest
-from proconsul.domain.messages import MessageType, encode_command
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest
-from proconsul.server.server import Server
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util import unsupported
 from proconsul.wire.msgpack import unpack_large
+from tests.interop.replica_support import archive_of
+from tests.support.server_support import running, server_config
 
 
 @pytest.fixture

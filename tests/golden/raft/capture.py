@@ -28,7 +28,8 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-from drive import drive
+
+from tests.golden.raft.drive import drive
 
 HERE = Path(__file__).parent
 KEY = re.compile(rb"(BEGIN [A-Z ]*PRIVATE KEY-----\n)(.+?)(?=\n-----END)", re.DOTALL)

@@ -16,21 +16,18 @@ from typing import Any
 import msgpack
 import pytest
 
-from proconsul.domain import (
-    catalog,
-    connect,
-    federation,
-    intention,
-    kv,
-    operator,
-    prepared_query,
-    session,
-    txn,
-)
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.base import decode, encode
-from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.catalog.coordinate import NodeCoordinate
+from proconsul.domain.federation import states as federation
+from proconsul.domain.kv import session, txn
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
+from proconsul.domain.mesh.ca import types as connect
+from proconsul.domain.mesh.intentions import types as intention
+from proconsul.domain.operator import types as operator
+from proconsul.domain.queries import types as prepared_query
 from proconsul.state.fsm import Fsm
 from proconsul.wire.raft import Entry, LogType, decode_entry, encode_entry
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from agent_support import THEIRS, AgentProcess
+from tests.interop.agent_support import THEIRS, AgentProcess
 
 MASTER = "5ec2e700-0000-4000-8000-000000000001"
 RULES = 'key_prefix "" { policy = "read" }'

@@ -5,7 +5,7 @@ beside it. It takes every call off its multiplexed connection, passes the body o
 keeps request and response. The callers are a real client agent, the secondary's server, and their HTTP
 APIs and commands, driven by `rpc_drive`.
 
-    .venv/bin/python tests/golden/rpc/rpc_capture.py
+    .venv/bin/python -m tests.golden.rpc.rpc_capture
 
 writes `vectors.jsonl` beside itself: one call a line, `method`, `request` and `response` in hex, or `error`.
 """
@@ -16,7 +16,6 @@ import asyncio
 import base64
 import json
 import re
-import sys
 import tempfile
 import zlib
 from collections import defaultdict
@@ -25,11 +24,6 @@ from pathlib import Path
 import uvloop
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE.parents[1] / "interop")]
-
-from agent_support import THEIRS, AgentProcess, Agents, free_address  # noqa: E402
-from rpc_api import MASTER  # noqa: E402
-from rpc_drive import drive  # noqa: E402
 
 from proconsul.domain.acl.requests import (  # noqa: E402
     ACLPolicyResolveLegacyRequest,
@@ -37,14 +31,17 @@ from proconsul.domain.acl.requests import (  # noqa: E402
 )
 from proconsul.domain.base import encode  # noqa: E402
 from proconsul.net.stream import PeerInfo, PushStream  # noqa: E402
+from proconsul.rpc.client.direct_dialer import DirectDialer  # noqa: E402
+from proconsul.rpc.client.pool import ConnectionPool  # noqa: E402
 from proconsul.rpc.dialer import Destination  # noqa: E402
-from proconsul.rpc.direct_dialer import DirectDialer  # noqa: E402
-from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener  # noqa: E402
 from proconsul.rpc.methods import Empty  # noqa: E402
-from proconsul.rpc.pool import ConnectionPool  # noqa: E402
-from proconsul.rpc.server_session import RpcServerSession  # noqa: E402
+from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener  # noqa: E402
+from proconsul.rpc.server.session import RpcServerSession  # noqa: E402
 from proconsul.telemetry.metrics import Metrics  # noqa: E402
 from proconsul.util.errors import ProconsulError, RemoteError  # noqa: E402
+from tests.golden.rpc.rpc_api import MASTER  # noqa: E402
+from tests.golden.rpc.rpc_drive import drive  # noqa: E402
+from tests.interop.agent_support import THEIRS, AgentProcess, Agents, free_address  # noqa: E402
 
 KEY = re.compile(rb"(BEGIN [A-Z ]*PRIVATE KEY-----\n)(.+?)(?=\n-----END)", re.DOTALL)
 PER_METHOD_MAX = 12

@@ -1,6 +1,6 @@
 """Records the RPCs of a client agent of today's Consul to its server, in their order, as `current.jsonl.gz`.
 
-PROCONSUL_CURRENT_CONSUL_BIN=/path/to/consul .venv/bin/python tests/golden/rpc/rpc_capture_current.py
+PROCONSUL_CURRENT_CONSUL_BIN=/path/to/consul .venv/bin/python -m tests.golden.rpc.rpc_capture_current
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
-import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -16,12 +15,11 @@ from pathlib import Path
 import uvloop
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parents[1] / folder) for folder in ("interop", "current")]
 
-from acl_support import MASTER, acl_ready, acls, call, call_json  # noqa: E402
-from agent_support import AgentProcess, Agents, current, free_address, until  # noqa: E402
-from roles_requests import PROXY, READS, WRITES  # noqa: E402
-from rpc_capture import Recorder  # noqa: E402
+from tests.current.roles_requests import PROXY, READS, WRITES  # noqa: E402
+from tests.golden.rpc.rpc_capture import Recorder  # noqa: E402
+from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json  # noqa: E402
+from tests.interop.agent_support import AgentProcess, Agents, current, free_address, until  # noqa: E402
 
 VECTORS: list[dict[str, str]] = []
 LAST_CALLS = {"Internal.ServiceGateways", "Internal.ExportedPeeredServices"}

@@ -6,11 +6,12 @@ import base64
 import socket
 import uuid
 
-from agent_support import AgentProcess, until
 from dnslib import DNSRecord
-from rpc_api import RULES, Api
-from rpc_drive_acl import acl, acl_refusals
-from rpc_drive_mesh import config_entries, connect, intentions
+
+from tests.golden.rpc.rpc_api import RULES, Api
+from tests.golden.rpc.rpc_drive_acl import acl, acl_refusals
+from tests.golden.rpc.rpc_drive_mesh import config_entries, connect, intentions
+from tests.interop.agent_support import AgentProcess, until
 
 
 def drive(client: AgentProcess, primary: AgentProcess, secondary: AgentProcess) -> None:

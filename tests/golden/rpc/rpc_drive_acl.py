@@ -12,7 +12,8 @@ from pathlib import Path
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
-from rpc_api import RULES, Api
+
+from tests.golden.rpc.rpc_api import RULES, Api
 
 
 def primary_data(api: Api) -> Path:

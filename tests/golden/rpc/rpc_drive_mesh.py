@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import uuid
 
-from agent_support import until
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from rpc_api import Api
+
+from tests.golden.rpc.rpc_api import Api
+from tests.interop.agent_support import until
 
 
 def config_entries(api: Api, _: Api) -> None:

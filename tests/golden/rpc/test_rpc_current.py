@@ -9,24 +9,24 @@ from typing import Any
 
 import msgspec
 import pytest
-from endpoint_support import ServerInMemory
 from msgspec.structs import replace
 
 from proconsul.acl.settings import AclSettings
-from proconsul.domain import connect as ca
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode
-from proconsul.domain.catalog import ConnectProxyConfig, NodeService, Upstream
-from proconsul.domain.config_entries.resolve import merged
-from proconsul.domain.discovery_chain.compile import with_stable_hash
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService, Upstream
+from proconsul.domain.codec.unknown_fields import decode_whole, used_paths
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.config_entries.resolve import merged
+from proconsul.domain.mesh.discovery_chain.compile import with_stable_hash
 from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
-from proconsul.domain.unknown_fields import decode_whole, used_paths
+from proconsul.mesh.config_entries.endpoints import config_entries
+from proconsul.mesh.intentions.endpoints import intentions
+from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import EndpointTable, Method
-from proconsul.server.catalog.virtual_ips import virtual_ips
-from proconsul.server.config_entries.endpoints import config_entries
-from proconsul.server.intentions.endpoints import intentions
 from proconsul.testing.trees import differences
+from tests.support.endpoint_support import ServerInMemory
 
 RECORDED = gzip.decompress((Path(__file__).parent / "current.jsonl.gz").read_bytes())
 VECTORS = [json.loads(line) for line in RECORDED.splitlines()]

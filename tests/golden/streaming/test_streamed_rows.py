@@ -8,15 +8,15 @@ from typing import Any, get_args
 
 import msgspec
 import pytest
-from streaming_samples import RECORDING, assert_same_events
 
-from proconsul.domain.catalog import CheckServiceNode
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.server.grpc.messages import KINDS, encode_update
 from proconsul.server.grpc.schema import SCHEMA
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.wire.protobuf import ProtoReader, field
+from tests.support.streaming_samples import RECORDING, assert_same_events
 
 NOT_SENT = {
     # The source is denied instead.

@@ -12,9 +12,7 @@ from typing import Any
 import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
 from jwt.utils import base64url_encode
-from promotion_support import on_a_loop
 
 from proconsul.acl.auth import keys, kubernetes
 from proconsul.acl.auth.validators import Validator, build_validator
@@ -24,6 +22,8 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
 from proconsul.testing.certs import TestAuthority
+from tests.support.issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
+from tests.support.promotion_support import on_a_loop
 
 ISSUER, STRANGER, NOW = Issuer(), Issuer(), int(time.time())
 CLAIMS = ISSUER.claims()

@@ -17,10 +17,10 @@ from proconsul.agent.access import Access
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
-from proconsul.domain import catalog as c
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.domain.definitions import CheckType, UnknownIdError
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics

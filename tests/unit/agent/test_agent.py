@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from server_support import client, identity, server_config, statuses
 
 from proconsul.agent import agent as agent_module
 from proconsul.agent.agent import Agent
@@ -19,12 +18,13 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
-from proconsul.agent.server_core import ServerCore
 from proconsul.agent.tokens import AgentTokens
+from proconsul.app.server import Server
+from proconsul.app.server_core import ServerCore
 from proconsul.cluster import pools
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.domain import catalog as c
-from proconsul.domain.definitions import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import (
     CheckDefinition,
     CheckType,
     DefinitionError,
@@ -35,11 +35,11 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.rpc import methods
 from proconsul.rpc.limits import Rates
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.server_support import client, identity, server_config, statuses
 
 TTL = 30_000_000_000
 WEB = ServiceDefinition(c.NodeService(service="web", port=80), (CheckType(ttl_ns=TTL),))

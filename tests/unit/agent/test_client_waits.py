@@ -7,14 +7,14 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from server_support import LOOPBACK, client, running, server_config
 
+from proconsul.app.server import Server
 from proconsul.domain import errors
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.errors import TransportError
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
+from tests.support.server_support import LOOPBACK, client, running, server_config
 
 
 def test_a_call_waits_until_a_server_is_found() -> None:

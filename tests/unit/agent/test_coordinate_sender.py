@@ -9,12 +9,12 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from services_support import tokens
 
 from proconsul.agent.coordinates import CoordinateSender
 from proconsul.domain import errors
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from tests.support.services_support import tokens
 
 ENOUGH = 5
 

@@ -8,15 +8,15 @@ import json
 from typing import Any
 
 import pytest
-from services_support import tokens
 
 from proconsul.agent.events import FiredEvent
 from proconsul.agent.remote_exec import OUTPUT_BYTES, RemoteExec
 from proconsul.cluster.identity import Identity
 from proconsul.domain.base import raw_bytes
-from proconsul.domain.kv import DirEntry, IndexedDirEntries
+from proconsul.domain.kv.types import DirEntry, IndexedDirEntries
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from tests.support.services_support import tokens
 
 EVENT = FiredEvent("", "_rexec", "", raw_bytes(b'{"Prefix":"_rexec","Session":"s1"}'))
 

@@ -6,17 +6,17 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from server_support import LOOPBACK, server_config
 
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.server_core import ServerCore
 from proconsul.app.joining import Joining
+from proconsul.app.server_core import ServerCore
 from proconsul.config.load import load_config
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.ports import free_port
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+from tests.support.server_support import LOOPBACK, server_config
 
 
 def test_an_agent_has_joined_although_the_servers_in_its_file_are_gone(tmp_path: Path) -> None:

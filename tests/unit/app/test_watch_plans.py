@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from proconsul.app.watches import HttpHandler, Plan, Watches, _convert_long, parse_plans
+from proconsul.domain.api.watches import WatchError, parse_watch
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.kv import DirEntry, IndexedDirEntries
-from proconsul.domain.watches import WatchError, parse_watch
+from proconsul.domain.kv.types import DirEntry, IndexedDirEntries
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.rpc import methods

@@ -13,30 +13,30 @@ from unittest.mock import patch
 
 import msgspec
 import pytest
-from audit_support import find_events, read_events
-from enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
-from grpc_support import StatusError, connected
 from msgspec.structs import replace
 
+from proconsul.app.server import Server
 from proconsul.audit import log as audit_log
 from proconsul.audit import objects
 from proconsul.audit.calls import RpcAudit, is_routine
 from proconsul.audit.log import AuditLog
 from proconsul.audit.redaction import Redactor
-from proconsul.cluster.enrolment import enrol
 from proconsul.config.model import AuditSink
-from proconsul.domain import txn
 from proconsul.domain.base import encode, non_optional, raw_bytes
-from proconsul.domain.config_entries.entry import ConfigEntry
-from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry
-from proconsul.domain.invitations import RedeemRequest
-from proconsul.domain.kv import DirEntry, KVSRequest
+from proconsul.domain.enrolment.invitations import RedeemRequest
+from proconsul.domain.kv import txn
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.mesh.config_entries.entry import ConfigEntry
+from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
+from proconsul.enrolment.client import enrol
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
-from proconsul.rpc.direct_dialer import DirectDialer
+from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.table import Method
-from proconsul.server.server import Server
 from proconsul.util.errors import ProconsulError
+from tests.support.audit_support import find_events, read_events
+from tests.support.enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
+from tests.support.grpc_support import StatusError, connected
 
 WRITES = [method for method in methods.METHODS.values() if not is_routine(method)]
 SECRET = re.compile(

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cli_support import Agent, answering_agent
 
 import proconsul
 from proconsul.cli.command import columnize
 from proconsul.cli.main import COMMANDS, GROUPS, main
+from tests.unit.cli.cli_support import Agent, answering_agent
 
 
 @pytest.fixture

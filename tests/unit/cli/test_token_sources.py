@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cli_support import answering_agent
 
 from proconsul.cli.main import main
+from tests.unit.cli.cli_support import answering_agent
 
 
 def test_flags_override_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

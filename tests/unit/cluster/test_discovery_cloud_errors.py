@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cloud_standin import Answer, Api, Query, as_json, discover
-from federation_support import run
 
 from proconsul.cluster.discovery.args import describe
 from proconsul.cluster.discovery.cloud import base
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import Discover, default_providers
+from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
+from tests.support.federation_support import run
 
 SECRET = "s3cr3t+/="
 HELD_S = 15.0

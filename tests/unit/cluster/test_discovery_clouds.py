@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cloud_standin import Answer, Api, Query, as_json, discover
-from federation_support import run
 
 from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
 from proconsul.cluster.discovery.cloud.aws import aws
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import Discover, JoinResolver
+from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
+from tests.support.federation_support import run
 
 # -- EC2 -----------------------------------------------------------------------------------------
 
@@ -269,7 +269,7 @@ def test_arguments_that_do_not_do(entry: str, text: str, monkeypatch: pytest.Mon
 
 
 def test_every_cloud_is_documented() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/ports-files-limits.md").read_text()
     for make in CLOUD_PROVIDERS:
         assert f"| `{make().name}` " in page
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import dnslib
 import pytest
 import uvloop
-from federation_support import closed_port, run
 
 from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
 from proconsul.cluster.discovery.provider import DiscoveryError
@@ -25,6 +24,7 @@ from proconsul.cluster.discovery.resolver import (
 from proconsul.net import dns_resolver
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.net.dns_resolver import StubResolver
+from tests.support.federation_support import closed_port, run
 
 Address = tuple[str, int]
 ZONE = """

@@ -11,11 +11,11 @@ from typing import Any
 from urllib.parse import parse_qs, quote
 
 import pytest
-from cloud_standin import Answer, Api, Query, as_json, discover
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from proconsul.cluster.discovery.provider import DiscoveryError
+from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
 
 TOKEN = "ya29.t0k3n/+x"
 """Characters that are encoded where a token is part of a URL."""

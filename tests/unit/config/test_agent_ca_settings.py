@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.cluster import tls_files
 from proconsul.config.load import load_config
-from proconsul.domain.agent_ca import AgentName
+from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.util.errors import ProconsulError
 
 

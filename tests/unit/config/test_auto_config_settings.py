@@ -9,8 +9,8 @@ import pytest
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.domain.acl.claims import JwtConfig
-from proconsul.domain.auto_config import IntroRules
-from proconsul.domain.vault_config import parse_vault
+from proconsul.domain.enrolment.auto_config import IntroRules
+from proconsul.domain.mesh.ca.vault_config import parse_vault
 from proconsul.util.errors import ProconsulError
 
 DOCS = Path(__file__).parents[3] / "docs"
@@ -24,7 +24,7 @@ def example(page: str, number: int, more: str) -> AgentConfig:
 
 
 def test_a_node_name_cannot_change_an_assertion() -> None:
-    rules = example("auto-config.md", 0, SERVER).auto_config.rules
+    rules = example("how-to/auto-config.md", 0, SERVER).auto_config.rules
     assert rules is not None
     assert rules.assertions_for("Web-1") == ['value.node_name == "web-1"']
     with pytest.raises(ProconsulError, match="node_name"):
@@ -33,17 +33,17 @@ def test_a_node_name_cannot_change_an_assertion() -> None:
 
 def test_a_client_sends_its_jwt_only_to_verified_servers() -> None:
     with pytest.raises(ProconsulError, match="needs ca_file and verify_outgoing"):
-        example("auto-config.md", 1, "server = false")
+        example("how-to/auto-config.md", 1, "server = false")
 
 
 def test_single_use_of_jwts_is_not_promised() -> None:
     once = "auto_config { authorization { static { allow_reuse = false } } }"
     with pytest.raises(ProconsulError, match="allow_reuse = false cannot be enforced"):
-        example("auto-config.md", 0, f"{SERVER} {once}")
+        example("how-to/auto-config.md", 0, f"{SERVER} {once}")
 
 
 def test_nested_blocks_configure_the_login_to_vault() -> None:
-    access = parse_vault(example("vault.md", 1, SERVER).connect.ca_config).access
+    access = parse_vault(example("how-to/vault.md", 1, SERVER).connect.ca_config).access
     assert dict(access.auth_params)["role_id_file_path"] == "/run/secrets/vault/role-id"
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
-from proconsul.domain.definitions import ServiceDefinition
-from proconsul.domain.json_decode import decode_service_definition
+from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.util.errors import ConfigError
 
 

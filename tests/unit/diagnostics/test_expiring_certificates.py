@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.diagnostics.inventory.certificates import DatacenterCertificates, report
-from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.enrolment import held_certificates as held
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipQueryResult

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from federation_support import SniGateway, TestServer, closed_port, contexts, run
 
 from proconsul.diagnostics.explanation import handshake
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
 from proconsul.testing.certs import TestAuthority
+from tests.support.federation_support import SniGateway, TestServer, closed_port, contexts, run
 
 
 @pytest.mark.parametrize(

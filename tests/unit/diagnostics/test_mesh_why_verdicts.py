@@ -8,17 +8,22 @@ import sys
 from typing import Any
 
 import pytest
-from endpoint_support import may, registration
 from msgspec.structs import replace
-from why_support import NOW, ROOT, ROOTS, TwoDatacenters, certificate, to_api
 
 from proconsul.acl.settings import AclSettings
 from proconsul.diagnostics.explanation import collector, diagnosis
-from proconsul.domain import catalog, errors, intention
-from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
+from proconsul.domain import errors
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+)
+from proconsul.domain.mesh.intentions import types as intention
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
+from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
+from tests.support.endpoint_support import may, registration
+from tests.support.why_support import NOW, ROOT, ROOTS, TwoDatacenters, certificate, to_api
 
 READ_ALL = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 EXPIRED = certificate(NOW.replace(year=2010))

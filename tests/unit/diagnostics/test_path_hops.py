@@ -6,24 +6,24 @@ import socket
 from typing import Any
 
 import pytest
-from probe_report_support import Servers, probe
-from why_support import NOW, TwoDatacenters, to_api
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.runner import PathTest
-from proconsul.diagnostics.probes.client import ProbeClient
-from proconsul.diagnostics.probes.findings import Problem
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.federation.reports import Probe
-from proconsul.federation.status_causes import Cause, failure_of
+from proconsul.federation.status.causes import Cause, failure_of
+from proconsul.federation.status.overview.client import ProbeClient
+from proconsul.federation.status.overview.findings import Problem
+from proconsul.federation.status.reports import Probe
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
 from proconsul.testing import virtual_time
+from tests.support.probe_report_support import Servers, probe
+from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 
 def follow(rpc: RpcCaller, source: str, to: str) -> Report:

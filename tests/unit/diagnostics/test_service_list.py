@@ -15,11 +15,11 @@ from proconsul.diagnostics.inventory.service_list import (
     ServiceLists,
 )
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, merge, summarise
-from proconsul.domain import catalog
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
+from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import DomainError
-from proconsul.domain.history import LastKnown
+from proconsul.domain.federation.history import LastKnown
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope

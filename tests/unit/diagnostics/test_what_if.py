@@ -10,13 +10,13 @@ from proconsul.diagnostics.inventory.calls import calls
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError, what_if
-from proconsul.domain import catalog
-from proconsul.domain import prepared_query as q
 from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.intention import Intention
-from proconsul.domain.nearest import Neighbor
-from proconsul.domain.operator import RaftServer
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.operator.types import RaftServer
+from proconsul.domain.queries import types as q
 from proconsul.runtime.scheduler import OverBudgetError
 
 NAMES = ("dc1", "dc2", "dc3")

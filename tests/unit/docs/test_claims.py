@@ -6,9 +6,8 @@ import re
 import tomllib
 from pathlib import Path
 
-from test_divergences import ROOT, names_in
-
 from proconsul.cli.main import COMMANDS
+from tests.unit.docs.test_divergences import ROOT, names_in
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 TABLE = tomllib.loads(Path(__file__).with_name("claims.toml").read_text(encoding="utf-8"))

@@ -1,4 +1,4 @@
-"""Numbers in docs/divergence.md are those of the code: tests of behaviour use smaller ones."""
+"""Numbers in docs/reference/divergence.md are those of the code: tests of behaviour use smaller ones."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ import re
 from pathlib import Path
 
 import pytest
-from code_values import value_at
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/divergence.md"
+from tests.unit.docs.code_values import value_at
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/divergence.md"
 KIB, MIB = 1024, 1024 * 1024
 NUMBERS = [
     # words of the page; where in proconsul; value there
-    ("is tried last for 60 s", "federation.locator:FAILURE_MEMORY_S", 60),
-    ("have a deadline (15 s", "rpc.cross_dc:CALL_S", 15),
-    ("do not respond to a probe within 2 s", "rpc.outages:PROBE_S", 2),
-    ("up to three servers", "rpc.cross_dc:CROSS_DC_SERVERS_MAX", 3),
+    ("is tried last for 60 s", "federation.transport.locator:FAILURE_MEMORY_S", 60),
+    ("have a deadline (15 s", "rpc.routing.cross_dc:CALL_S", 15),
+    ("do not respond to a probe within 2 s", "rpc.routing.outages:PROBE_S", 2),
+    ("up to three servers", "rpc.routing.cross_dc:CROSS_DC_SERVERS_MAX", 3),
     ("after 0.5 s, doubling up to retry_interval", "cluster.retry_join:FIRST_RETRY_S", 0.5),
     ("after 0.1 s, doubling to 1 s", "agent.checks.runner:FIRST_RETRY_S", 0.1),
     ("after 0.1 s, doubling to 1 s", "agent.checks.runner:FIRST_RETRY_S_MAX", 1),
@@ -29,9 +30,9 @@ NUMBERS = [
     ("accepts two concurrently (429)", "net.http.limits:HttpLimits().spools_max", 2),
     ("have limits: 64 KiB", "domain.filters.grammar:EXPRESSION_CHARS_MAX", 64 * KIB),
     ("parentheses 32 deep", "domain.filters.grammar:DEPTH_MAX", 32),
-    ("more than 10,000 splits", "domain.discovery_chain.compile:SPLITS_MAX", 10_000),
-    ("between 50 and 60 % of their life", "agent.mesh.leaf:RENEW_FROM", 0.5),
-    ("between 50 and 60 % of their life", "agent.mesh.leaf:RENEW_TO", 0.6),
+    ("more than 10,000 splits", "domain.mesh.discovery_chain.compile:SPLITS_MAX", 10_000),
+    ("between 50 and 60 % of their life", "mesh.ca.leaf:RENEW_FROM", 0.5),
+    ("between 50 and 60 % of their life", "mesh.ca.leaf:RENEW_TO", 0.6),
     ("Headers are limited to 64 KiB", "net.http.limits:HttpLimits().header_bytes_max", 64 * KIB),
 ]
 

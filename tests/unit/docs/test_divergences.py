@@ -1,4 +1,4 @@
-"""docs/divergence.md stays true: every entry names, in divergences.toml, the tests that hold it.
+"""docs/reference/divergence.md stays true: every entry names, in divergences.toml, the tests that hold it.
 
 An entry is a list item; its key is the beginning of its text. The tests named must exist; they fail when the
 divergence is no more, or is another one.
@@ -21,7 +21,7 @@ TABLE = Path(__file__).parent / "divergences.toml"
 def entries() -> list[str]:
     """The list items of the page, unwrapped and without markup."""
     items: list[str] = []
-    for line in (ROOT / "docs/divergence.md").read_text().splitlines():
+    for line in (ROOT / "docs/reference/divergence.md").read_text().splitlines():
         if line.startswith("- "):
             items.append(line[2:])
         elif line.startswith("  ") and items:
@@ -51,8 +51,8 @@ def test_every_divergence_is_held_by_a_test() -> None:
     known = table()
     unheld = [e[:80] for e in entries() if sum(e.startswith(key) for key in known) != 1]
     stale = [key for key in known if not any(e.startswith(key) for e in entries())]
-    assert not unheld, "entries of docs/divergence.md without tests in divergences.toml"
-    assert not stale, "entries that docs/divergence.md does not have any more"
+    assert not unheld, "entries of docs/reference/divergence.md without tests in divergences.toml"
+    assert not stale, "entries that docs/reference/divergence.md does not have any more"
 
 
 def test_the_tests_exist() -> None:

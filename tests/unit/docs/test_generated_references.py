@@ -7,17 +7,18 @@ import re
 from pathlib import Path
 
 import pytest
-from scripts.references import routes, settings
-from scripts.references.markdown import SOURCE, DescriptionError, read
-from scripts.references.pages import FOLDER, pages
-from scripts.references.structs import FieldTables
 
 from proconsul.app.watches import parse_plans
 from proconsul.config import support
 from proconsul.config.load import load_config
-from proconsul.domain import ca_config, watches
 from proconsul.domain.acl.rules import Resource
-from proconsul.domain.config_entries.kinds import MeshConfigEntry
+from proconsul.domain.api import watches
+from proconsul.domain.mesh.ca import config as ca_config
+from proconsul.domain.mesh.config_entries.kinds import MeshConfigEntry
+from scripts.references import routes, settings
+from scripts.references.markdown import SOURCE, DescriptionError, read
+from scripts.references.pages import FOLDER, pages
+from scripts.references.structs import FieldTables
 
 NOT_VARIED = ("auto_config", "audit.*.type", "audit.*.format", "audit.*.delivery_guarantee")
 """The generator finds no valid change of these, so the page says that a reload does not apply them."""
@@ -103,7 +104,7 @@ def test_every_key_of_a_proxys_config_is_documented() -> None:
 
 def test_the_settings_of_the_ca_are_documented_with_their_defaults() -> None:
     rows = dict(re.findall(r"(?m)^\| `([A-Z]\w+)` \| \w+ \| (\S+) \|", page("settings")))
-    assert rows.keys() == in_source(r'get\("(\w+)"\)', "domain/ca_config.py")
+    assert rows.keys() == in_source(r'get\("(\w+)"\)', "domain/mesh/ca/config.py")
     defaults = {key: json.loads(cell.strip("`")) for key, cell in rows.items() if "`" in cell}
     assert ca_config.parse(defaults) == ca_config.parse({})
 

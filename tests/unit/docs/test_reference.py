@@ -1,4 +1,4 @@
-"""The lists of docs/reference.md are those of the code."""
+"""The lists of docs/reference/ports-files-limits.md are those of the code."""
 
 from __future__ import annotations
 
@@ -8,35 +8,35 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from code_values import value_at
 
 from proconsul.config.defaults import default_source
 from proconsul.config.schema import ROOT as SETTINGS
+from tests.unit.docs.code_values import value_at
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = (ROOT / "docs/reference.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/reference/ports-files-limits.md").read_text(encoding="utf-8")
 KIB, MIB = 1024, 1024 * 1024
 LIMITS = [
     # beginning of a row; words in it; where in proconsul; value there
     ("Connections of one client", "20 times", "rpc.limits:GATEWAY_FACTOR", 20),
     ("A request", "1 MiB;", "rpc.table:REQUEST_BYTES_MAX", MIB),
     ("A request", "8 MiB", "rpc.table:LARGE_REQUEST_BYTES_MAX", 8 * MIB + 64 * KIB),
-    ("A request", "60 s", "rpc.server_session:MESSAGE_S", 60),
+    ("A request", "60 s", "rpc.server.session:MESSAGE_S", 60),
     ("Writes of one client", "64,", "server.writers:WRITES_MAX", 64),
     ("Writes of one client", "4 transactions", "server.writers:LONG_WRITES_MAX", 4),
     ("A response", "64 MiB", "domain.base:_MESSAGE_BYTES_MAX", 64 * MIB),
-    ("Unfinished messages of one", "96 MiB", "rpc.listener:BUDGET.unfinished", 96 * MIB),
-    ("Requests of one connection that", "96 MiB", "rpc.listener:BUDGET.busy", 96 * MIB),
+    ("Unfinished messages of one", "96 MiB", "rpc.server.listener:BUDGET.unfinished", 96 * MIB),
+    ("Requests of one connection that", "96 MiB", "rpc.server.listener:BUDGET.busy", 96 * MIB),
     ("Unfinished messages of all", "256 MiB", "net.stream:UNFINISHED_BYTES_MAX", 256 * MIB),
     ("The header of a request", "1 KiB", "wire.netrpc:REQUEST_HEADER_BYTES_MAX", KIB),
     (
         "Time to read a response",
         "4 MiB",
-        "rpc.server_session:RESPONSE_BYTES_PER_MESSAGE_S",
+        "rpc.server.session:RESPONSE_BYTES_PER_MESSAGE_S",
         4 * MIB,
     ),
     ("Unread responses of all", "256 MiB", "rpc.limits:UNSENT_BYTES_MAX", 256 * MIB),
-    ("Streams of one client", "200", "rpc.listener:STREAMS_PER_CONNECTION", 200),
+    ("Streams of one client", "200", "rpc.server.listener:STREAMS_PER_CONNECTION", 200),
     ("One request of Raft", "16 MiB", "wire.raft:ENTRY_BYTES_MAX", 16 * MIB),
     ("One request of Raft", "1,024", "wire.raft:ENTRIES_MAX", 1024),
     ("Messages in one datagram", "255", "wire.memberlist_packet:MESSAGES_MAX", 255),
@@ -44,10 +44,10 @@ LIMITS = [
     ("Recent events", "4 MiB", "gossip.core.serf.lamport:RING_BYTES_MAX", 4 * MIB),
     ("Events and queries that", "8 MiB", "gossip.relay:WAITING_BYTES_MAX", 8 * MIB),
     ("Events and queries that", "1,024", "agent.events:WAITING_MAX", 1024),
-    ("An idle connection", "2 minutes", "rpc.pool:IDLE_S", 120),
+    ("An idle connection", "2 minutes", "rpc.client.pool:IDLE_S", 120),
     ("Any other JSON body", "1 MiB", "interfaces.http.api:BODY_BYTES_MAX", MIB),
     ("Any other JSON body", "524,288", "util.nesting:VALUES_MAX", 524_288),
-    ("A key or value of metadata", "65,536", "domain.validate:_QUOTED_CHARS_MAX", 65_536),
+    ("A key or value of metadata", "65,536", "domain.catalog.validate:_QUOTED_CHARS_MAX", 65_536),
     ("A message in the log", "8,192", "telemetry.logs:LINE_CHARS_MAX", 8192),
     ("A message in the log", "4,096", "interfaces.http.request_log:REASON_CHARS_MAX", 4096),
     ("Parameters of a query", "10,000", "interfaces.http.query:PARAMETERS_MAX", 10_000),
@@ -81,45 +81,50 @@ LIMITS = [
     ("First question", "128", "net.dns_server:STREAM_QUERIES_MAX", 128),
     ("Requests that wait", "4,096", "runtime.scheduler:WAITING_MAX", 4096),
     ("Requests that wait", "1,024", "runtime.scheduler:WAITING_OF_CLIENT_MAX", 1024),
-    ("Calls to one server", "3,072", "rpc.pool:CALLS_MAX", 3072),
+    ("Calls to one server", "3,072", "rpc.client.pool:CALLS_MAX", 3072),
     ("Blocking queries that a server", "16,384", "rpc.forward:FORWARDED_QUERIES_MAX", 16_384),
     ("Snapshot requests", "8,", "rpc.snapshot_stream:PENDING_MAX", 8),
     ("Snapshot requests", "2 of", "rpc.snapshot_stream:PENDING_OF_CLIENT_MAX", 2),
     ("Reads and writes in a second. Ten", "Ten", "rpc.limits:BURST_S", 10),
-    ("One encoded node", "2 MiB", "domain.bounds:ROW_BYTES_MAX", 2 * MIB),
-    ("A regular expression", "4,096", "domain.regexp:SIZE_MAX", 4096),
-    ("A regular expression", "192 KiB", "domain.regexp:MEMORY_BYTES_MAX", 192 * KIB),
-    ("A call", "15 s", "rpc.cross_dc:CALL_S", 15),
-    ("A call", "three servers", "rpc.cross_dc:CROSS_DC_SERVERS_MAX", 3),
-    ("Connecting through", "0.5 s", "federation.dialer:HEAD_START_S", 0.5),
-    ("Connecting through", "5 s for", "federation.dialer:ATTEMPT_S_MAX", 5),
-    ("Connecting through", "10 s", "federation.packet_peer:DIAL_S", 10),
-    ("A gateway that failed", "60 s", "federation.locator:FAILURE_MEMORY_S", 60),
+    ("One encoded node", "2 MiB", "domain.catalog.bounds:ROW_BYTES_MAX", 2 * MIB),
+    ("A regular expression", "4,096", "domain.golang.regexp:SIZE_MAX", 4096),
+    ("A regular expression", "192 KiB", "domain.golang.regexp:MEMORY_BYTES_MAX", 192 * KIB),
+    ("A call", "15 s", "rpc.routing.cross_dc:CALL_S", 15),
+    ("A call", "three servers", "rpc.routing.cross_dc:CROSS_DC_SERVERS_MAX", 3),
+    ("Connecting through", "0.5 s", "federation.transport.dialer:HEAD_START_S", 0.5),
+    ("Connecting through", "5 s for", "federation.transport.dialer:ATTEMPT_S_MAX", 5),
+    ("Connecting through", "10 s", "federation.transport.packet_peer:DIAL_S", 10),
+    ("A gateway that failed", "60 s", "federation.transport.locator:FAILURE_MEMORY_S", 60),
     ("Joining again", "5 s", "cluster.rate:RETRY_S_MAX", 5),
     ("A gossip packet", "64 KiB", "wire.memberlist_packet:PACKET_BYTES_MAX", 64 * 1024),
-    ("Connections to a gRPC", "10 s", "interfaces.xds.server:HANDSHAKE_S", 10),
-    ("Connections to a gRPC", "60 s", "interfaces.xds.server:IDLE_S", 60),
-    ("Resources in one response", "4 MiB", "interfaces.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
-    ("Rules of intentions", "4 MiB", "envoy.resources:RESOURCE_BYTES_MAX", 4 * MIB),
-    ("Errors that are", "4,096", "domain.config_entries.entry:META_ERROR_CHARS_MAX", 4096),
+    ("Connections to a gRPC", "10 s", "mesh.xds.server:HANDSHAKE_S", 10),
+    ("Connections to a gRPC", "60 s", "mesh.xds.server:IDLE_S", 60),
+    ("Resources in one response", "4 MiB", "mesh.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
+    ("Rules of intentions", "4 MiB", "mesh.envoy.resources:RESOURCE_BYTES_MAX", 4 * MIB),
+    ("Errors that are", "4,096", "domain.mesh.config_entries.entry:META_ERROR_CHARS_MAX", 4096),
     (
         "Denials in",
         "65,536",
-        "domain.config_entries.service_intentions:REPEATED_DENIAL_CHARS_MAX",
+        "domain.mesh.config_entries.service_intentions:REPEATED_DENIAL_CHARS_MAX",
         65_536,
     ),
-    ("A service, namespace", "4,096", "domain.bounds:MESH_NAME_CHARS_MAX", 4096),
-    ("Trusted roots", "64,", "server.ca.rotation:ROOTS_MAX", 64),
-    ("Trusted roots", "512 KiB", "server.ca.rotation:ROOTS_CHARS_MAX", 512 * KIB),
-    ("Settings of the mesh's CA", "192 KiB", "domain.ca_config:SETTINGS_CHARS_MAX", 192 * KIB),
-    ("Settings of the mesh's CA", "8,192", "domain.ca_config:KEY_BITS_MAX", 8192),
-    ("Leaf certificates", "8,192", "agent.mesh.leaf:ENTRIES_MAX", 8192),
+    ("A service, namespace", "4,096", "domain.catalog.bounds:MESH_NAME_CHARS_MAX", 4096),
+    ("Trusted roots", "64,", "mesh.ca.rotation:ROOTS_MAX", 64),
+    ("Trusted roots", "512 KiB", "mesh.ca.rotation:ROOTS_CHARS_MAX", 512 * KIB),
+    ("Settings of the mesh's CA", "192 KiB", "domain.mesh.ca.config:SETTINGS_CHARS_MAX", 192 * KIB),
+    ("Settings of the mesh's CA", "8,192", "domain.mesh.ca.config:KEY_BITS_MAX", 8192),
+    ("Leaf certificates", "8,192", "mesh.ca.leaf:ENTRIES_MAX", 8192),
     ("Open files", "65,536", "runtime.open_files:AGENT_FILES", 65_536),
     ("Responses on streams", "64 MiB", "gossip.pump:UNREAD_BYTES_MAX", 64 * MIB),
-    ("A gossip packet", "128", "federation.packet_peer:QUEUE_PACKETS", 128),
-    ("First dials for gossip", "32", "federation.wan_transport:DIALS_OF_DATACENTER_MAX", 32),
-    ("First dials for gossip", "256", "federation.wan_transport:DIALS_MAX", 256),
-    ("An idle connection for gossip", "2 minutes", "federation.packet_peer:IDLE_S", 120),
+    ("A gossip packet", "128", "federation.transport.packet_peer:QUEUE_PACKETS", 128),
+    (
+        "First dials for gossip",
+        "32",
+        "federation.transport.wan_transport:DIALS_OF_DATACENTER_MAX",
+        32,
+    ),
+    ("First dials for gossip", "256", "federation.transport.wan_transport:DIALS_MAX", 256),
+    ("An idle connection for gossip", "2 minutes", "federation.transport.packet_peer:IDLE_S", 120),
 ]
 
 

@@ -1,4 +1,4 @@
-"""The table of versions and roles in docs/migrating.md, and the README, agree with cluster/versions.py."""
+"""The table of versions in docs/how-to/migrating.md, and the README, agree with cluster/versions.py."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_the_accepted_versions_are_one_range_of_the_community_edition() -> None:
 
 
 def test_the_table_says_what_the_code_decides() -> None:
-    lines = _section("docs/migrating.md", "Versions and roles").splitlines()
+    lines = _section("docs/how-to/migrating.md", "Versions and roles").splitlines()
     assert [line.strip("| ").split(" | ") for line in lines if line.startswith("| ")] == [
         ["Consul", "Its client", "Its server", "A voter beside it", "Its secondary", "Its primary"],
         *([version, *[Support.TESTED] * 5] for version in TESTED),

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from proconsul.domain.base import NIL, bytes_of, decode, encode, is_nil, raw_bytes, wire_name
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CheckServiceNode,
     ConnectProxyConfig,
     HealthCheck,
@@ -16,11 +16,11 @@ from proconsul.domain.catalog import (
     RegisterRequest,
     Upstream,
 )
+from proconsul.domain.catalog.validate import check_service
 from proconsul.domain.golang.json import free_form, number, to_json
-from proconsul.domain.intention import Intention
-from proconsul.domain.kv import DirEntry, KVSRequest
-from proconsul.domain.session import Session
-from proconsul.domain.validate import check_service
+from proconsul.domain.kv.session import Session
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.util.errors import WireError
 
 

@@ -8,9 +8,6 @@ import random
 from itertools import pairwise
 
 import pytest
-from memory_stream import memory_pair
-from scheduling import one_step_at_a_time, use_clock
-from test_gossip_pool import World, eventually, run
 
 from proconsul.gossip import relay
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberStatus, UserEvent
@@ -22,6 +19,9 @@ from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
+from tests.support.memory_stream import memory_pair
+from tests.support.scheduling import one_step_at_a_time, use_clock
+from tests.unit.gossip.test_gossip_pool import World, eventually, run
 
 
 def changed(kind: Kind, name: str, version: int = 0) -> MemberEvent:

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from gossip_in_memory import MemoryNetwork, MemoryTransport
 
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import (
@@ -24,6 +23,7 @@ from proconsul.gossip.core.serf import (
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.targets import JoinError
 from proconsul.testing import virtual_time
+from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 
 
 async def eventually(condition: Callable[[], object], what: str) -> None:

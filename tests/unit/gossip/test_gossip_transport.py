@@ -8,11 +8,11 @@ import socket
 
 import pytest
 import uvloop
-from gossip_in_memory import MemoryNetwork, MemoryTransport
 
 from proconsul.gossip.transport import GossipBindError, GossipTransport, SocketTransport
 from proconsul.net.stream import Stream
 from proconsul.util.errors import ProconsulError
+from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 
 
 class Kind:

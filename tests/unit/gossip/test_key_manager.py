@@ -8,7 +8,6 @@ from base64 import b64encode
 from collections.abc import Sequence
 
 import pytest
-from gossip_in_memory import MemoryNetwork, MemoryTransport
 
 from proconsul.gossip.core.memberlist import Keyring, MemberlistConfig
 from proconsul.gossip.core.serf import QueryEvent, SerfConfig
@@ -19,6 +18,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.gossip.targets import JoinError
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
+from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 
 OLD, NEW = b"o" * 16, b"n" * 32
 

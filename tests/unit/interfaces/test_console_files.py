@@ -6,8 +6,6 @@ import gzip
 from pathlib import Path
 
 import pytest
-from http_asking import get
-from http_fake_agent import FakeAgent
 
 from proconsul.app.http import _console_routes, http_config
 from proconsul.config.errors import SettingError
@@ -15,6 +13,8 @@ from proconsul.config.load import load_config
 from proconsul.interfaces.console.files import PAGE
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
+from tests.support.http_asking import get
+from tests.support.http_fake_agent import FakeAgent
 
 
 def agent(*flags: str) -> HttpApi:

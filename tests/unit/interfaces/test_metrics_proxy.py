@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from http_asking import ask, make
 
 from proconsul.config.errors import SettingError
 from proconsul.config.load import load_config
@@ -18,6 +17,7 @@ from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.interfaces.http import metrics_proxy
 from proconsul.net.http import Response
+from tests.support.http_asking import ask, make
 
 NODES, SERVICES = 'node_prefix "" { policy = "read" }\n', 'service_prefix "" { policy = "read" }\n'
 JSON = b"Content-Type: application/json\r\n"

@@ -15,7 +15,6 @@ import pytest
 import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
-from memory_stream import memory_pair
 from typing_extensions import override
 
 from proconsul.net.backlog import Backlog
@@ -26,6 +25,7 @@ from proconsul.net.tls import TlsStream
 from proconsul.runtime.clients import client as current_client
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.testing.waiting import until
+from tests.support.memory_stream import memory_pair
 
 
 def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> None:

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from memory_stream import memory_pair
 
 from proconsul.net.stream import EndOfStream, PushStream, Receiver, Stream, StreamError
 from proconsul.net.tcp import TcpStream, connect
@@ -19,6 +18,7 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.certs import TestAuthority
+from tests.support.memory_stream import memory_pair
 
 Pair = tuple[PushStream, PushStream]
 

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 import uvloop
-from memory_stream import memory_pair
 from msgspec.structs import replace
 
 from proconsul.net import tls_config
@@ -29,6 +28,7 @@ from proconsul.net.tls_errors import (
 )
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ConfigError
+from tests.support.memory_stream import memory_pair
 
 ALPN = ("consul/raft", "consul/rpc-multi")
 

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from memory_stream import memory_pair
 
 from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.net.tls_handshake import (
@@ -21,6 +20,7 @@ from proconsul.net.tls_handshake import (
 )
 from proconsul.testing.certs import TestAuthority, costly_hello
 from proconsul.testing.waiting import until
+from tests.support.memory_stream import memory_pair
 
 TIMEOUT_S = 10
 

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 from libcloud import security
-from tls_shapes import NAME, STRICTER, Shape, is_accepted_by, write_files
 
 import proconsul
 from proconsul.cluster.discovery.resolver import JoinResolver
-from proconsul.domain.scheduled_snapshots import S3Settings
+from proconsul.domain.operator.scheduled_snapshots import S3Settings
 from proconsul.net import trust
 from proconsul.server.scheduled_snapshots import s3
 from proconsul.util.errors import ConfigError, ProconsulError
+from tests.support.tls_shapes import NAME, STRICTER, Shape, is_accepted_by, write_files
 
 
 def _dial(port: int) -> None:

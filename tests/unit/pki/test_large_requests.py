@@ -9,7 +9,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from proconsul.domain.spiffe import NAMES_MAX
+from proconsul.domain.mesh.ca.spiffe import NAMES_MAX
 from proconsul.pki.certificates import (
     CertificateError,
     SigningRequestError,

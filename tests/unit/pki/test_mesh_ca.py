@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from proconsul.domain.spiffe import SigningId
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.pki.ca import Authority, chain, create_root, cross_sign, sign_intermediate
 from proconsul.pki.certificates import (
     CertificateError,

@@ -11,8 +11,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from proconsul.domain.agent_ca import AgentName, SignedRequest, Trust
-from proconsul.domain.spiffe import SigningId
+from proconsul.domain.enrolment.agent_ca import AgentName, SignedRequest, Trust
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.pki import agent_ca, agent_proofs, certificates, certs
 from proconsul.pki.certificates import (
     CertificateError,

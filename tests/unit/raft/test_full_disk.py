@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from raft_support import Member, leader_of, soon
 from typing_extensions import override
 
 from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
@@ -19,6 +18,7 @@ from proconsul.raft.snapshots import FileSnapshotStore, Sink, SnapshotError
 from proconsul.raft.store import DiskFull, LmdbStore, StoreError
 from proconsul.testing.waiting import until
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.unit.raft.raft_support import Member, leader_of, soon
 
 
 class Disk(LmdbStore):

@@ -11,7 +11,6 @@ from typing import BinaryIO
 
 import pytest
 import uvloop
-from raft_support import FAST, Member, Recorder, cluster, leader_of, nowhere, soon
 from typing_extensions import override
 
 from proconsul.raft.applier import Replace
@@ -31,6 +30,7 @@ from proconsul.wire.raft import (
     RequestVoteRequest,
     Suffrage,
 )
+from tests.unit.raft.raft_support import FAST, Member, Recorder, cluster, leader_of, nowhere, soon
 
 
 def test_a_lone_server_leads_immediately_and_keeps_its_state(tmp_path: Path) -> None:

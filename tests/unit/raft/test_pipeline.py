@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from memory_stream import memory_pair
 
 from proconsul.raft.connection import Connection
 from proconsul.raft.pipeline import Pipeline, RequestEncoder
@@ -16,6 +15,7 @@ from proconsul.wire.raft import (
     RaftResponse,
     encode_response,
 )
+from tests.support.memory_stream import memory_pair
 
 TIMEOUT_S = 10.0
 REQUEST = AppendEntriesRequest(1, b"a:1")

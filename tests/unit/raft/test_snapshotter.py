@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from raft_support import FAST, Recorder, nowhere, soon
 from typing_extensions import override
 
 from proconsul.raft.applier import Replace
@@ -41,6 +40,7 @@ from proconsul.wire.raft import (
     encode_configuration,
     encode_peers,
 )
+from tests.unit.raft.raft_support import FAST, Recorder, nowhere, soon
 
 L, F, G = (f"10.0.0.{i}:8300" for i in (1, 2, 3))
 MEMBERS = Configuration(

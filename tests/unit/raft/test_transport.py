@@ -9,9 +9,6 @@ from typing import TYPE_CHECKING, cast
 from unittest.mock import Mock
 
 import pytest
-from memory_stream import MemoryStream, memory_pair
-from raft_support import soon
-from scheduling import use_clock
 from typing_extensions import override
 
 from proconsul.net.buffer import StreamError
@@ -45,6 +42,9 @@ from proconsul.wire.raft import (
     decode_request,
     encode_request,
 )
+from tests.support.memory_stream import MemoryStream, memory_pair
+from tests.support.scheduling import use_clock
+from tests.unit.raft.raft_support import soon
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -6,12 +6,12 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from raft_support import Member, leader_of, soon
 
 from proconsul.raft.errors import Halted
 from proconsul.server.fsm import RaftFsm
 from proconsul.state.errors import FsmError
 from proconsul.wire.raft import RaftPeer, Suffrage
+from tests.unit.raft.raft_support import Member, leader_of, soon
 
 UNKNOWN = b"\x3f\x80"
 

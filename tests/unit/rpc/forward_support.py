@@ -8,15 +8,16 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from proconsul.domain import errors, kv
+from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
+from proconsul.domain.kv import types as kv
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import Empty
-from proconsul.rpc.outages import Outages
+from proconsul.rpc.routing.outages import Outages
 from proconsul.rpc.table import (
     Call,
     Cost,

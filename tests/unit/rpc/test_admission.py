@@ -7,17 +7,14 @@ import random
 from typing import Any
 
 import pytest
-from forward_support import (
-    ANSWER,
-    PEER,
-    FakeServer,
-)
 
-from proconsul.domain import catalog as c
-from proconsul.domain import errors, kv, txn
+from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import encode
+from proconsul.domain.catalog import types as c
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as kv
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import admission, methods
@@ -34,6 +31,11 @@ from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.util.errors import WireError
+from tests.unit.rpc.forward_support import (
+    ANSWER,
+    PEER,
+    FakeServer,
+)
 
 
 def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:

@@ -7,19 +7,17 @@ import random
 from collections.abc import Awaitable, Callable, Hashable
 
 import pytest
-from memory_stream import memory_pair
-from rpc_support import Service, soon
 
 from proconsul.domain.base import encode
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc.batch.outbox import CORKED_MAX, Outbox
 from proconsul.rpc.batch.server import BatchStreams
-from proconsul.rpc.connection import RpcClientStream
+from proconsul.rpc.client.connection import RpcClientStream
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody
-from proconsul.rpc.pool import ConnectionPool
-from proconsul.rpc.server_session import RpcServerSession
+from proconsul.rpc.server.session import RpcServerSession
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.budget import Account, ByteBudget
@@ -27,6 +25,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.batch import CALLS_MAX, OFFER, OFFER_METHOD, BatchCall, encode_batch
+from tests.support.memory_stream import memory_pair
+from tests.support.rpc_support import Service, soon
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 LONG = encode("x" * 600_000)

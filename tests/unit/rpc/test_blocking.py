@@ -5,17 +5,17 @@ import random
 import time
 
 import pytest
-from scheduling import one_step_at_a_time
 
-from proconsul.domain.kv import DirEntry
+from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
-from proconsul.rpc.cross_dc import CALL_S, deadline_of
+from proconsul.rpc.routing.cross_dc import CALL_S, deadline_of
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.testing import virtual_time
 from proconsul.util.steps import run_to_completion
+from tests.support.scheduling import one_step_at_a_time
 
 
 class _Table:

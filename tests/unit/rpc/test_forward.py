@@ -8,32 +8,22 @@ import random
 from typing import Any
 
 import pytest
-from forward_support import (
-    ANSWER,
-    HERE,
-    LOCAL_WRITE,
-    PEER,
-    THERE,
-    WRITE,
-    FakeServer,
-    LostError,
-    called,
-    new_forwarder,
-    server_at,
-)
 
-from proconsul.domain import catalog as c
-from proconsul.domain import errors, federation, kv
+from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog import types as c
+from proconsul.domain.federation import states as federation
+from proconsul.domain.kv import types as kv
 from proconsul.net.stream import PeerInfo
 from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.raft.errors import ApplyTimeout, Halted
-from proconsul.rpc import cross_dc, forward, methods, outages
+from proconsul.rpc import forward, methods
 from proconsul.rpc.dialer import Destination, DialStage, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.routing import cross_dc, outages
 from proconsul.rpc.table import (
     Call,
     Cost,
@@ -49,6 +39,19 @@ from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from tests.unit.rpc.forward_support import (
+    ANSWER,
+    HERE,
+    LOCAL_WRITE,
+    PEER,
+    THERE,
+    WRITE,
+    FakeServer,
+    LostError,
+    called,
+    new_forwarder,
+    server_at,
+)
 
 
 def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:

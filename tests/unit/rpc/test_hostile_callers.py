@@ -6,22 +6,23 @@ import asyncio
 from collections import Counter
 
 import pytest
-from rpc_support import Service, run
-from scheduling import one_step_at_a_time
-from test_receive_budget import connected
-from test_unfinished import dialled
 from typing_extensions import override
 
 from proconsul.net.stream import PeerInfo, StreamError
-from proconsul.rpc import limits, server_session
-from proconsul.rpc import listener as listener_module
-from proconsul.rpc.connection import RpcClientStream
+from proconsul.rpc import limits
+from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
+from proconsul.rpc.server import listener as listener_module
+from proconsul.rpc.server import session as server_session
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.netrpc import encode_request, request_decoder
+from tests.support.rpc_support import Service, run
+from tests.support.scheduling import one_step_at_a_time
+from tests.unit.rpc.test_receive_budget import connected
+from tests.unit.rpc.test_unfinished import dialled
 
 MB = 1 << 20
 ROWS = b"\xdb" + MB.to_bytes(4, "big") + bytes(MB)

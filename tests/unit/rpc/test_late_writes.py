@@ -5,7 +5,14 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from forward_support import (
+
+from proconsul.domain import errors
+from proconsul.domain.base import encode
+from proconsul.rpc import methods
+from proconsul.rpc.forward import DEPOSED_S
+from proconsul.testing import virtual_time
+from proconsul.util.errors import RemoteError
+from tests.unit.rpc.forward_support import (
     HERE,
     LOCAL_WRITE,
     PEER,
@@ -15,13 +22,6 @@ from forward_support import (
     new_forwarder,
     server_at,
 )
-
-from proconsul.domain import errors
-from proconsul.domain.base import encode
-from proconsul.rpc import methods
-from proconsul.rpc.forward import DEPOSED_S
-from proconsul.testing import virtual_time
-from proconsul.util.errors import RemoteError
 
 
 def test_a_deposed_leader_returns_writes_for_a_while() -> None:

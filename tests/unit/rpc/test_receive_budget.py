@@ -7,19 +7,19 @@ import logging
 from pathlib import Path
 
 import pytest
-from rpc_support import NativeDialer, Service, contexts, run, soon
 from typing_extensions import override
 
 from proconsul.net.stream import PeerInfo
-from proconsul.rpc import listener as listener_module
-from proconsul.rpc.connection import RpcClientStream
+from proconsul.rpc.client.connection import RpcClientStream
+from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
-from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.listener import RpcListener
+from proconsul.rpc.server import listener as listener_module
+from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.wire.netrpc import encode_request
+from tests.support.rpc_support import NativeDialer, Service, contexts, run, soon
 
 KB = 1024
 STREAMS = 40

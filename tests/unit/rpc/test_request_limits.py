@@ -9,7 +9,7 @@ import pytest
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.rpc import methods
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.outcome import may_repeat
+from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain import catalog as c
-from proconsul.domain import intention as ixn
-from proconsul.domain import kv
 from proconsul.domain.base import decode, encode
-from proconsul.domain.config_entries import kinds
-from proconsul.domain.config_entries import messages as ce
-from proconsul.domain.decoding import decode_large
-from proconsul.domain.discovery_chain import types as dc
+from proconsul.domain.catalog import types as c
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.kv import types as kv
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.discovery_chain import types as dc
+from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc.encoding import encode_response
 from proconsul.runtime.encoder import Encoder
 

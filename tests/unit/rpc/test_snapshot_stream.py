@@ -7,11 +7,10 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from memory_stream import MemoryStream, memory_pair
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import NoLeaderError
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import StreamError
 from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
@@ -27,6 +26,7 @@ from proconsul.rpc.snapshot_stream import (
 from proconsul.runtime.clients import client
 from proconsul.testing import virtual_time
 from proconsul.wire.msgpack import size_of_first
+from tests.support.memory_stream import MemoryStream, memory_pair
 
 TO = Destination("dc1", "s1", ("127.0.0.1", 8300))
 BIG = [bytes([i]) * 100_000 for i in range(8)]

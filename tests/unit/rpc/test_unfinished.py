@@ -5,20 +5,20 @@ from __future__ import annotations
 import logging
 
 import pytest
-from rpc_support import Service, run, soon
 
 from proconsul.net.stream import Holder, PeerInfo, PushStream, hold_unfinished
 from proconsul.net.tcp import connect
-from proconsul.rpc import server_session
-from proconsul.rpc.connection import PooledConnection, RpcClientStream
+from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.limits import SharedLimits
-from proconsul.rpc.listener import RpcListener
+from proconsul.rpc.server import session as server_session
+from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
 from proconsul.runtime.budget import ByteBudget
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
+from tests.support.rpc_support import Service, run, soon
 
 
 class Connection:
@@ -125,10 +125,9 @@ def test_a_message_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch
 
 
 def test_our_own_calls_are_refused_before_they_are_sent() -> None:
-    from test_pool import S1, MemoryDialer
-
-    from proconsul.rpc.pool import ConnectionPool
+    from proconsul.rpc.client.pool import ConnectionPool
     from proconsul.telemetry.metrics import Metrics
+    from tests.unit.rpc.client.test_pool import S1, MemoryDialer
 
     async def test() -> None:
         pool = ConnectionPool(MemoryDialer(Service()), Metrics())

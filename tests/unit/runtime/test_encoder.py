@@ -8,13 +8,13 @@ from collections.abc import Hashable, Iterator
 from functools import partial
 
 import pytest
-from scheduling import one_step_at_a_time
 
 from proconsul.runtime import encoder
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.testing import virtual_time
+from tests.support.scheduling import one_step_at_a_time
 
 MIB = 1 << 20
 BATCH = bytes(MIB // 4)

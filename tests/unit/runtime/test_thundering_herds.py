@@ -12,14 +12,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from proconsul.agent.cache import Cache, CacheOptions
-from proconsul.agent.cache_types import HEALTH_SERVICES
 from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.catalog import IndexedCheckServiceNodes
+from proconsul.domain.catalog.types import IndexedCheckServiceNodes
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.dns_server import DnsListener
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import HttpConnection
+from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.agent_cache.types import HEALTH_SERVICES
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics

@@ -5,31 +5,32 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, may, registration
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
-from proconsul.domain import coordinate as co
-from proconsul.domain import kv, txn
 from proconsul.domain import options as o
-from proconsul.domain import prepared_query as q
-from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.api.registration import service_problem
 from proconsul.domain.base import encode
-from proconsul.domain.definitions import ServiceDefinition
+from proconsul.domain.catalog import coordinate as co
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import ServiceDefinition
+from proconsul.domain.catalog.validate import free_form_problem
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
-from proconsul.domain.json_view import json_view
-from proconsul.domain.query_template import UnsupportedTemplate, compile_template
-from proconsul.domain.registration import service_problem
-from proconsul.domain.validate import free_form_problem
+from proconsul.domain.kv import session as s
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as kv
+from proconsul.domain.queries import types as q
+from proconsul.domain.queries.template import UnsupportedTemplate, compile_template
 from proconsul.interfaces.http.json_body import Rows, encode_json
+from proconsul.reads.query_cache import QueryCache
 from proconsul.rpc import methods
 from proconsul.rpc.encoding import encode_rows
 from proconsul.server.catalog import endpoints
-from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
+from tests.support.endpoint_support import ServerInMemory, may, registration
 
 WEB = c.NodeService(id="web", service="web")
 LONG = "x" * 3000

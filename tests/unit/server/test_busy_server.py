@@ -8,15 +8,15 @@ import time
 from pathlib import Path
 
 import pytest
-from server_support import running, server_config
 
-from proconsul.domain import kv
+from proconsul.app.server import Server
+from proconsul.domain.kv import types as kv
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.raft.core.types import Config
 from proconsul.rpc import methods
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
+from tests.support.server_support import running, server_config
 
 BUSY_S = 10.0
 """More than followers wait before they elect another leader, and suspected members have."""

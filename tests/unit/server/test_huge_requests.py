@@ -12,24 +12,24 @@ from typing import Any, get_args, get_origin
 import msgspec
 import pytest
 from msgspec import Raw
-from server_support import running, server_config
 
 from proconsul.acl.settings import AclSettings
+from proconsul.app.server import Server
 from proconsul.domain.base import decode, encode, non_optional, raw_bytes
-from proconsul.domain.bounds import MESH_NAME_CHARS_MAX
-from proconsul.domain.config_entries import kinds
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.catalog.bounds import MESH_NAME_CHARS_MAX
 from proconsul.domain.fields import declared_fields
-from proconsul.domain.loose_fields import check_loose_fields
+from proconsul.domain.log.loose_fields import check_loose_fields
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.options import QueryOptions
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
+from tests.support.server_support import running, server_config
 
 MASTER = "5a000000-0000-0000-0000-000000000001"
 

@@ -6,12 +6,11 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-from server_support import identity
-
-from proconsul.federation import status
-from proconsul.rpc.outages import PROBED_MAX, Outages
+from proconsul.federation.status import collector as status
+from proconsul.rpc.routing.outages import PROBED_MAX, Outages
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.bootstrap import Bootstrapper
+from tests.support.server_support import identity
 
 
 def test_servers_that_join_together_are_looked_at_once_and_too_many_begin_no_cluster() -> None:

@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, filled, may, registration
 
-from proconsul.domain import catalog as c
 from proconsul.domain.acl.names import Names
-from proconsul.domain.bounds import excess_in_node
-from proconsul.domain.kv import KV_GET_TREE, DirEntry
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.bounds import excess_in_node
+from proconsul.domain.kv.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
+from proconsul.domain.kv.types import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
 from proconsul.rpc import methods
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
 from proconsul.util.steps import Steps, run_to_completion
+from tests.support.endpoint_support import ServerInMemory, filled, may, registration
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:

@@ -7,26 +7,26 @@ import uuid
 from typing import Any
 
 import pytest
-from acl_in_memory import AclInMemory
-from authority_support import made_primary, run
 from msgspec.structs import replace
-from secondary_support import Secondary
 
-from proconsul.domain import catalog as c
-from proconsul.domain import federation as f
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import encode
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
-from proconsul.domain.messages import MessageType
-from proconsul.federation import anti_entropy
+from proconsul.domain.federation import states as f
+from proconsul.domain.log.messages import MessageType
+from proconsul.federation.states import anti_entropy
+from proconsul.mesh.ca.provider import CaError
 from proconsul.pki import certificates
 from proconsul.rpc import methods
 from proconsul.server.acl import leader
 from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedTokens
-from proconsul.server.ca.provider import CaError
 from proconsul.server.kv.leader import LockDelays
+from tests.support.acl_in_memory import AclInMemory
+from tests.support.authority_support import made_primary, run
+from tests.support.secondary_support import Secondary
 
 
 def test_a_rotation_is_refused_until_an_old_root_is_removed() -> None:

@@ -8,17 +8,18 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from server_support import running, server_config
 
+from proconsul.app.server import Server
 from proconsul.cluster import pools
-from proconsul.domain import errors, kv
+from proconsul.domain import errors
+from proconsul.domain.kv import types as kv
 from proconsul.raft.core.types import Config, RaftError
 from proconsul.rpc import methods
 from proconsul.server import leader as leader_module
-from proconsul.server.server import Server
 from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
+from tests.support.server_support import running, server_config
 
 ELECTION_S = 10.0
 """Longer than any hand-over: what takes less did not wait for an election."""

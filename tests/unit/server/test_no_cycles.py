@@ -12,11 +12,11 @@ import weakref
 from collections.abc import Iterator
 
 import pytest
-from memory_stream import memory_pair
 
 from proconsul.net.http import HttpServer, Response
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.testing.waiting import until
+from tests.support.memory_stream import memory_pair
 
 
 @pytest.fixture(autouse=True)

@@ -6,23 +6,26 @@ import asyncio
 from typing import Any
 
 import pytest
-from endpoint_support import may, registration
-from http_in_memory import HttpInMemory
 
-from proconsul.cli.envoy.bootstrap import AgentAddress, Bootstrap
-from proconsul.cli.envoy.settings import _sinks
-from proconsul.cli.envoy.template import from_template
-from proconsul.domain import catalog as c
-from proconsul.domain import txn
-from proconsul.domain.access_logs import AccessLogs
-from proconsul.domain.config_entries.kinds import ProxyConfigEntry, ServiceConfigEntry
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.resolve import merged, request_for
-from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, UpstreamSettings
+from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, Bootstrap
+from proconsul.cli.mesh.envoy.settings import _sinks
+from proconsul.cli.mesh.envoy.template import from_template
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.envoy.settings import Settings
+from proconsul.domain.kv import txn
+from proconsul.domain.mesh.config_entries.kinds import ProxyConfigEntry, ServiceConfigEntry
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.resolve import merged, request_for
+from proconsul.domain.mesh.config_entries.upstream_config import (
+    UpstreamConfiguration,
+    UpstreamSettings,
+)
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
+from tests.support.endpoint_support import may, registration
+from tests.support.http_in_memory import HttpInMemory
 
 OWNER = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "write" }'
 OPERATOR = OWNER + ' mesh = "write"'

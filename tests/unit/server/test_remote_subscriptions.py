@@ -6,7 +6,12 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from proconsul.domain.catalog import CheckServiceNode, IndexedCheckServiceNodes, Node, NodeService
+from proconsul.domain.catalog.types import (
+    CheckServiceNode,
+    IndexedCheckServiceNodes,
+    Node,
+    NodeService,
+)
 from proconsul.server.grpc.sources import remote_events
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.testing import virtual_time

@@ -8,27 +8,28 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from scheduling import one_step_at_a_time, use_clock
-from server_support import client, gossip, identity, running, server_config, statuses
 
+from proconsul.app import server as server_module
+from proconsul.app.server import Server
 from proconsul.cluster import pools
 from proconsul.cluster.pools import GossipSettings
-from proconsul.domain import catalog as c
-from proconsul.domain import errors, kv
+from proconsul.domain import errors
 from proconsul.domain import options as o
+from proconsul.domain.catalog import types as c
+from proconsul.domain.kv import types as kv
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.targets import JoinError
 from proconsul.raft.core.membership import voters
 from proconsul.rpc import methods
 from proconsul.server import context
 from proconsul.server import leader as leader_module
-from proconsul.server import server as server_module
 from proconsul.server.kv import leader as kv_leader
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
+from tests.support.scheduling import one_step_at_a_time, use_clock
+from tests.support.server_support import client, gossip, identity, running, server_config, statuses
 
 OTHER_ID = "abcd0001-0000-4000-8000-000000000000"
 

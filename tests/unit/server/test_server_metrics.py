@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from server_support import client, running, server_config
 
-from proconsul.domain.kv import DirEntry, KVSRequest
+from proconsul.app import server as module
+from proconsul.app.server import Server
+from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.rpc import methods
-from proconsul.server import server as module
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
+from tests.support.server_support import client, running, server_config
 
 
 def test_a_server_reports_its_size_and_its_load(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,18 +9,18 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from server_support import server_config
 
 from proconsul import VERSION
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import client_tags, is_agent, lan_merge, wan_merge
-from proconsul.domain import catalog as c
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.catalog import types as c
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.bootstrap import first_configuration, may_bootstrap
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.tags import server_tags
 from proconsul.wire.raft import Suffrage
+from tests.support.server_support import server_config
 
 CONFIG = server_config("s1", bootstrap_expect=3)
 

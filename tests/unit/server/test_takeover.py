@@ -6,13 +6,13 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from server_support import running, server_config
 
+from proconsul.app.server import Server
 from proconsul.server import takeover
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
+from tests.support.server_support import running, server_config
 
 
 def _of_consul(data_dir: Path, file: str = "raft.db", content: str = "log") -> Path:

@@ -7,16 +7,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from server_support import running, server_config
 
-from proconsul.domain import kv
+from proconsul.app.server import Server
+from proconsul.domain.kv import types as kv
 from proconsul.raft.core.types import Config
 from proconsul.rpc import methods
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.server_support import running, server_config
 
 KEYS = 300
 

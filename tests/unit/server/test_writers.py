@@ -6,20 +6,21 @@ import asyncio
 from typing import Any
 
 import pytest
-from server_support import running, server_config
 
-from proconsul.domain import catalog as c
-from proconsul.domain import kv, txn
+from proconsul.app.server import Server
 from proconsul.domain.acl.authorizer import EVERYTHING
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog import types as c
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.runtime.clients import client
 from proconsul.server.in_flight import WritesInFlight
-from proconsul.server.server import Server
 from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
+from tests.support.server_support import running, server_config
 
 CALL = Call(EVERYTHING, None)
 NODE = c.Node(node="n", address="10.0.0.1")

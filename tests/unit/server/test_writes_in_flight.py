@@ -8,22 +8,22 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from server_support import running, server_config
 
 from proconsul.acl.settings import AclSettings
-from proconsul.domain import catalog as c
-from proconsul.domain import txn
+from proconsul.app.server import Server
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.kv import txn
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.rpc import methods
 from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
-from proconsul.server.server import Server
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
+from tests.support.server_support import running, server_config
 
 ROW = frozenset({("node", "n")})
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import msgpack
-from state_support import World, refused
 
 from proconsul.domain.acl.types import MANAGEMENT_RULES, ACLLink
 from proconsul.domain.base import bytes_of
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS
 from proconsul.wire import msgpack as gopack
+from tests.support.state_support import World, refused
 
 
 def test_tokens_are_linked_andrefused() -> None:

@@ -16,7 +16,7 @@ from proconsul.domain.acl.types import (
     ACLToken,
 )
 from proconsul.domain.base import bytes_of, raw_bytes
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm

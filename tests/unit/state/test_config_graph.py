@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from state_support import World, refused
 
-from proconsul.domain.config_entries.kinds import ServiceSplit, ServiceSplitterConfigEntry
-from proconsul.domain.config_entries.messages import snapshot_record
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.kinds import ServiceSplit, ServiceSplitterConfigEntry
+from proconsul.domain.mesh.config_entries.messages import snapshot_record
 from proconsul.wire import msgpack
+from tests.support.state_support import World, refused
 
 
 def _refused_text(world: World, kind: str, name: str, **fields: Any) -> str:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from state_support import World, refused
-
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.table import INTENTIONS
+from tests.support.state_support import World, refused
 
 ID_1 = "abcd0001-0000-4000-8000-000000000000"
 ID_2 = "abcd0002-0000-4000-8000-000000000000"

@@ -8,14 +8,14 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from state_support import World
 
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.state import restore, sessions
 from proconsul.state.fsm import Fsm
 from proconsul.state.keys import uuid_key
 from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
+from tests.support.state_support import World
 
 ROWS = 4000
 NODE = {"Node": "large", "Address": "10.0.0.1"}

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.messages import MessageType
-from proconsul.domain.unknown_fields import decode_whole
+from proconsul.domain.codec.unknown_fields import decode_whole
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.fsm import Fsm
 
 HEADER = b"\x80"

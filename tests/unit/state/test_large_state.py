@@ -11,16 +11,16 @@ import pytest
 
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.base import encode
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.kinds import (
     UPSERT,
     ServiceResolverConfigEntry,
     ServiceResolverRedirect,
 )
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.discovery_chain.types import ChainEntries
-from proconsul.domain.kv import DirEntry, KVSRequest
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state import config_graph
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.messages import MessageType, encode_command
-from proconsul.domain.prepared_query import (
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.queries.types import (
     PreparedQuery,
     PreparedQueryRequest,
     QueryTemplateOptions,

@@ -8,14 +8,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     DeregisterRequest,
     HealthCheck,
     NodeService,
     RegisterRequest,
     ServiceAddress,
 )
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state.catalog import results as catalog_results
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm

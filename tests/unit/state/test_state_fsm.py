@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from proconsul.domain.base import bytes_of
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CheckServiceNode,
     ConnectProxyConfig,
     HealthCheck,
@@ -14,11 +14,11 @@ from proconsul.domain.catalog import (
     NodeService,
     RegisterRequest,
 )
-from proconsul.domain.connect import CAConfiguration, CARequest, CARoot
-from proconsul.domain.federation import FederationState, FederationStateRequest, raw_time
-from proconsul.domain.kv import DirEntry, KVSRequest
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
-from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotSetConfigRequest
+from proconsul.domain.federation.states import FederationState, FederationStateRequest, raw_time
+from proconsul.domain.kv.types import DirEntry, KVSRequest
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.domain.mesh.ca.types import CAConfiguration, CARequest, CARoot
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT, AutopilotSetConfigRequest
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES

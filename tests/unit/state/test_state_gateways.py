@@ -5,16 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.domain.base import encode
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     ConnectProxyConfig,
     DeregisterRequest,
     NodeService,
     RegisterRequest,
     ServiceConnect,
 )
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
 

@@ -2,11 +2,11 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.catalog import CRITICAL, HealthCheck, RegisterRequest
-from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
-from proconsul.domain.messages import MessageType, encode_command
-from proconsul.domain.session import Session, SessionRequest
-from proconsul.domain.txn import TxnKVOp, TxnOp, TxnRequest, TxnResult
+from proconsul.domain.catalog.types import CRITICAL, HealthCheck, RegisterRequest
+from proconsul.domain.kv.session import Session, SessionRequest
+from proconsul.domain.kv.txn import TxnKVOp, TxnOp, TxnRequest, TxnResult
+from proconsul.domain.kv.types import DirEntry, KVSRequest, TombstoneRequest
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state import kv
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm

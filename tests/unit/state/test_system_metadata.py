@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.system_metadata import Record, SystemMetadataEntry
 from proconsul.state.fsm import Fsm
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.state.tables import GATEWAY_SERVICES, SERVICES, Tables
 from proconsul.wire.msgpack import pack

@@ -8,11 +8,11 @@ from typing import Any, get_args, get_origin
 import pytest
 from msgspec import Struct
 
-from proconsul.domain.catalog import RegisterRequest
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.catalog.types import RegisterRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
-from proconsul.domain.messages import MessageType
-from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.state.portability import UNKNOWN, examine
 from proconsul.util import unsupported
 from proconsul.wire.msgpack import pack

@@ -11,7 +11,7 @@ from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.interfaces.http.request_log import failed_request
 from proconsul.net.http import Request
 from proconsul.rpc import methods
-from proconsul.rpc.cross_dc import CrossDatacenter
+from proconsul.rpc.routing.cross_dc import CrossDatacenter
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.redact import redact_credentials
 
@@ -22,7 +22,7 @@ SECRET = "b6bfaf36-b8be-453e-b935-e5af3dd41b57"
 def test_a_secret_sent_as_the_datacenter_is_not_logged(
     secret: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proconsul.rpc.cross_dc.log", log := Mock())
+    monkeypatch.setattr("proconsul.rpc.routing.cross_dc.log", log := Mock())
     peers = Mock(servers=lambda _: [], knows_datacenter=lambda _: False)
     with pytest.raises(NoPathToDatacenterError):
         asyncio.run(CrossDatacenter(peers, Metrics()).send(methods.KVS_GET, secret, None, b""))

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from http_asking import get, make, put
 
 from proconsul.config.decode import decode
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import SERVICE
-from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.forms import from_map
+from tests.support.http_asking import get, make, put
 
 DEFAULT = {"Namespace": "default", "partition": "default"}
 

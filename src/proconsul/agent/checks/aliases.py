@@ -10,13 +10,13 @@ from collections.abc import Iterable
 
 import msgspec
 
-from proconsul.agent.cache import ResolveAuthorizer
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.checks.runner import Update
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
-from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
+from proconsul.domain.catalog.types import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.reads.agent_cache.cache import ResolveAuthorizer
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint

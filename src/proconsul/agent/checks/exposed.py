@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.local_state import LocalState
-from proconsul.domain.catalog import CONNECT_PROXY, ExposePath, NodeService
-from proconsul.domain.definitions import CheckType
-from proconsul.envoy.settings import Settings
+from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.catalog.types import CONNECT_PROXY, ExposePath, NodeService
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import host_port, reachable_host
 
 log = logging.getLogger("proconsul.checks")

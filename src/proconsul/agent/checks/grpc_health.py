@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from proconsul.agent.checks.network import ProbeError
 from proconsul.net.http2_client import exchange
 from proconsul.net.outbound import converse
-from proconsul.rpc.grpc import frame
+from proconsul.rpc.grpc.session import frame
 from proconsul.util.address import parse_host_port
 from proconsul.wire.protobuf import field
 

@@ -20,8 +20,8 @@ from proconsul.agent.checks.network import (
     udp_probe,
 )
 from proconsul.agent.checks.scripts import ScriptResult, run_script
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.net.outbound import tls_context
 from proconsul.runtime.workers import load
 from proconsul.util import defaults

@@ -1,9 +1,8 @@
 """Runs this agent's checks.
 
-Statuses and outputs follow Consul's `agent/checks`. Two things differ (docs/divergence.md): the first
-probe of a check runs immediately, and one that fails is probed again after 0.1 s, doubling up to 1 s,
-for its first minute of failing. A gateway is thus usable when its Envoy listens, not ten
-seconds later.
+Statuses and outputs follow Consul's `agent/checks`. Two things differ (docs/reference/divergence.md): the
+first probe of a check runs immediately, and one that fails is probed again after 0.1 s, doubling up to 1 s,
+for its first minute of failing. A gateway is thus usable when its Envoy listens, not ten seconds later.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any
 
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.local_state import LocalStateError
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
+from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.runtime.scheduler import checkpoint, running_scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.clock import Rng

@@ -18,10 +18,10 @@ from proconsul.agent.services.stored import StoredDefaults
 from proconsul.agent.sync.refusals import is_refusal
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.rate import Backoff
-from proconsul.domain.catalog import NodeService
-from proconsul.domain.config_entries.messages import ServiceConfigResponse
-from proconsul.domain.config_entries.resolve import merged, request_for, takes_defaults
-from proconsul.domain.mesh_requests import ServiceConfigRequest
+from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
+from proconsul.domain.mesh.config_entries.resolve import merged, request_for, takes_defaults
+from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope

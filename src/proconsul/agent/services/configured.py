@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import service_id_of
 from proconsul.agent.services.registrations import Registrations
-from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
 from proconsul.runtime.scheduler import checkpoint
 
 

@@ -10,9 +10,15 @@ import msgspec
 from proconsul.agent.capacity import Claim, check_claim, repeated_bytes, service_claim
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
-from proconsul.domain.bounds import long_check_id
-from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
-from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
+from proconsul.domain.catalog.bounds import long_check_id
+from proconsul.domain.catalog.definitions import CheckType, DefinitionError, ServiceDefinition
+from proconsul.domain.catalog.types import (
+    CRITICAL,
+    HealthCheck,
+    NodeService,
+    ServiceAddress,
+    Weights,
+)
 from proconsul.util.address import excess_in_target
 
 CHECKS_BYTES_MAX = 4 << 20

@@ -13,8 +13,8 @@ from proconsul.agent.services.definitions import check_ids, service_id_of
 from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
-from proconsul.domain.catalog import MESH_GATEWAY
-from proconsul.domain.definitions import CheckDefinition, ServiceDefinition, UnknownIdError
+from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition, UnknownIdError
+from proconsul.domain.catalog.types import MESH_GATEWAY
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

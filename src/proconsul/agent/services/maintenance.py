@@ -8,13 +8,13 @@ from proconsul.agent.capacity import Claim, check_claim
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import LOCAL
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.definitions import UnknownIdError
+from proconsul.domain.catalog.types import (
     CRITICAL,
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE_PREFIX,
     HealthCheck,
 )
-from proconsul.domain.definitions import UnknownIdError
 from proconsul.util.clock import Clock
 
 _DEFAULT_REASON = (

@@ -30,8 +30,8 @@ from proconsul.agent.services.stored import (
     service_file,
 )
 from proconsul.domain.base import prepared
-from proconsul.domain.catalog import HealthCheck, NodeService
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from proconsul.agent.cache import ResolveAuthorizer
 from proconsul.agent.capacity import check_claim
 from proconsul.agent.checks.aliases import AliasChecks
 from proconsul.agent.checks.exposed import ExposedChecks
@@ -34,15 +33,16 @@ from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.agent.services.sidecars import expand_sidecar, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
-from proconsul.domain.catalog import CRITICAL, PASSING, HealthCheck, NodeService
-from proconsul.domain.config_entries.messages import ServiceConfigResponse
-from proconsul.domain.definitions import (
+from proconsul.domain.catalog.definitions import (
     CheckDefinition,
     CheckType,
     ServiceDefinition,
     UnknownIdError,
 )
+from proconsul.domain.catalog.types import CRITICAL, PASSING, HealthCheck, NodeService
 from proconsul.domain.later_use import unsupported_in_service
+from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
+from proconsul.reads.agent_cache.cache import ResolveAuthorizer
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope

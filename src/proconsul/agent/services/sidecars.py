@@ -10,11 +10,16 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CONNECT_PROXY, NodeService
-from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition, multierror
+from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.catalog.definitions import (
+    CheckType,
+    DefinitionError,
+    ServiceDefinition,
+    multierror,
+)
+from proconsul.domain.catalog.types import CONNECT_PROXY, NodeService
+from proconsul.domain.catalog.validate import check_service, check_service_meta
 from proconsul.domain.fields import Tag, tagged
-from proconsul.domain.json_decode import decode_service_definition
-from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
 
 LISTENING_INTERVAL_NS = 10_000_000_000

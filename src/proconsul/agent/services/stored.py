@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from proconsul.domain.base import wire_name
-from proconsul.domain.catalog import HealthCheck, NodeService
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.fields import Tag, untagged
 
 REMOTE, LOCAL = "remote", "local"

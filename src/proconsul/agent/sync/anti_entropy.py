@@ -22,7 +22,7 @@ from proconsul.agent.sync.delivery import Delivery
 from proconsul.agent.sync.refusals import is_blocked, is_refusal
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
-from proconsul.domain.catalog import Node
+from proconsul.domain.catalog.types import Node
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

@@ -18,7 +18,13 @@ from proconsul.agent.sync.refusals import is_blocked, is_refusal, missing_permis
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.base import encode
-from proconsul.domain.catalog import PASSING, WARNING, DeregisterRequest, Locality, RegisterRequest
+from proconsul.domain.catalog.types import (
+    PASSING,
+    WARNING,
+    DeregisterRequest,
+    Locality,
+    RegisterRequest,
+)
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError

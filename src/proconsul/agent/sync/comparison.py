@@ -8,8 +8,8 @@ from __future__ import annotations
 import msgspec
 
 from proconsul.agent.local_state import LocalState
-from proconsul.domain.catalog import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
-from proconsul.domain.virtual_ips import without_virtual_tags
+from proconsul.domain.catalog.types import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
+from proconsul.domain.mesh.virtual_ips import without_virtual_tags
 
 
 def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:

@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from proconsul.cli import mesh_why
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
+from proconsul.cli.mesh import why as mesh_why
 from proconsul.cli.reports import failing_part, printable, table, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 

@@ -1,4 +1,4 @@
-"""`migrate check`: its flags, its report, and the steps of docs/migrating.md in short."""
+"""`migrate check`: its flags, its report, and the steps of docs/how-to/migrating.md in short."""
 
 from __future__ import annotations
 
@@ -140,10 +140,12 @@ def _print(report: dict[str, Any]) -> None:
             key: list(map(_printable, report[key]))
             for key in ("Obstacles", "Unchecked", "Warnings")
         },
-        "Differences that this cluster would notice (docs/divergence.md)": [
+        "Differences that this cluster would notice (docs/reference/divergence.md)": [
             f"{row['Difference']}\n    {_some(row['Entries'])}" for row in report["Differences"]
         ],
-        "Steps (docs/migrating.md)": [f"{n}. {step}" for n, step in enumerate(report["Steps"], 1)],
+        "Steps (docs/how-to/migrating.md)": [
+            f"{n}. {step}" for n, step in enumerate(report["Steps"], 1)
+        ],
     }
     for title, lines in sections.items():
         if lines:

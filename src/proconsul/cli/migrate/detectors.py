@@ -12,11 +12,11 @@ from proconsul.acl.auth.validators import build_validator
 from proconsul.cli.migrate.findings import Findings
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
-from proconsul.domain.catalog import MESH_GATEWAY, HealthCheck, NodeService
+from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
+from proconsul.mesh.config_entries.admission import OF_CHAINS, check_chain_sizes
 from proconsul.runtime.scope import TaskScope
-from proconsul.server.config_entries.admission import OF_CHAINS, check_chain_sizes
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, Table
 from proconsul.util.address import is_ip
 from proconsul.util.errors import ProconsulError

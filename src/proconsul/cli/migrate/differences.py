@@ -1,4 +1,4 @@
-"""Finds the lines of docs/divergence.md that a cluster would notice, in its state and one agent's settings.
+"""Finds the lines of divergence.md that a cluster would notice, in its state and one agent's settings.
 
 A test fails if a line of that page has neither a detector here, nor a reason why it needs none.
 """
@@ -8,10 +8,10 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import NamedTuple
 
-from proconsul.agent.proxies.patterns import route_problem
 from proconsul.cli.migrate import detectors as d
 from proconsul.cli.migrate.findings import Findings, is_foreign_alias, is_renamed_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
+from proconsul.mesh.proxycfg.patterns import route_problem
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, INTENTIONS, POLICIES
 
 

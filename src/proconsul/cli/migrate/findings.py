@@ -17,10 +17,10 @@ from proconsul.config.merge import merge
 from proconsul.config.model import AgentConfig
 from proconsul.config.sources import ConfigSource, read_paths
 from proconsul.domain.acl.raw_envoy import raw_settings_of
-from proconsul.domain.bounds import excess_in_service
-from proconsul.domain.catalog import MESH_GATEWAY, HealthCheck, NodeService
+from proconsul.domain.catalog.bounds import excess_in_service
+from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.domain.levels import Level
-from proconsul.envoy.escape_hatches import unreadable_resources
+from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import read_archive
 from proconsul.state import peerings
 from proconsul.state.errors import FsmError

@@ -22,16 +22,16 @@ from proconsul.app import build, secure_ports
 from proconsul.cli.migrate.findings import Findings, Member
 from proconsul.config.model import AgentConfig
 from proconsul.domain.acl.types import ACLAuthMethod
-from proconsul.domain.server_names import server_name
-from proconsul.domain.vault_config import auth_params, parse_vault
+from proconsul.domain.federation.server_names import server_name
+from proconsul.domain.mesh.ca.vault_config import auth_params, parse_vault
+from proconsul.mesh.ca.vault_client import VaultClient
 from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage, HopError, Purpose
-from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.pool import ConnectionPool
 from proconsul.runtime.scope import TaskScope, run_concurrently
-from proconsul.server.ca.vault_client import VaultClient
 from proconsul.state.table import AUTH_METHODS
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ConfigError, ProconsulError

@@ -26,8 +26,8 @@ from proconsul.cli.migrate.findings import Findings
 from proconsul.config.model import AgentConfig
 from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING, NodeService
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, NodeService
 from proconsul.domain.later_use import unsupported_in_service
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.catalog.registration import prepared_service

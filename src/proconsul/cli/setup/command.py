@@ -7,7 +7,7 @@ import re
 from proconsul.cli.command import Command
 from proconsul.cli.errors import CommandError, os_reason
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
-from proconsul.domain.invitations import LINE_PREFIX
+from proconsul.domain.enrolment.invitations import LINE_PREFIX
 from proconsul.util.errors import ProconsulError
 
 _FOR_OTHER_MACHINES = {"server", "client", "output"}

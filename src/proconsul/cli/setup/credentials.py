@@ -14,10 +14,10 @@ from pathlib import Path
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.texts import Datacenter
 from proconsul.cluster import tls_files
-from proconsul.cluster.enrolment import NoServerReachedError, enrol
-from proconsul.domain.agent_ca import AgentName, Issued
-from proconsul.domain.enrolment import Applicant, EnrolmentRefusedError, token_kinds
-from proconsul.domain.invitations import InvitationLine
+from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.invitations import InvitationLine
+from proconsul.domain.enrolment.machines import Applicant, EnrolmentRefusedError, token_kinds
+from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.pki import agent_ca
 
 PENDING_KEY_FILE = "join-key.pem"

@@ -12,15 +12,15 @@ from proconsul.cli.errors import CommandError
 from proconsul.cli.setup.credentials import Credentials, new_gossip_key
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.texts import Datacenter
-from proconsul.cli.snapshot_sources import open_snapshot
+from proconsul.cli.snapshot.sources import open_snapshot
 from proconsul.cluster import tls_files
 from proconsul.config.goflags import Parsed
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
-from proconsul.domain.agent_ca import AGENT_CA, AgentName, Signer
-from proconsul.domain.enrolment import token_kinds
-from proconsul.domain.roles import ROLES
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentName, Signer
+from proconsul.domain.enrolment.machines import token_kinds
+from proconsul.domain.federation.roles import ROLES
+from proconsul.enrolment.tokens import machine_token
 from proconsul.raft.snapshot_archive import read_archive
-from proconsul.server.enrolment.tokens import machine_token
 from proconsul.state.portability import examine
 from proconsul.state.system_metadata import value_of
 from proconsul.state.table import TOKENS

@@ -9,13 +9,13 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.cli.envoy.gateway_addresses import can_bind, parse_address
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
+from proconsul.cli.mesh.envoy.gateway_addresses import can_bind, parse_address
 from proconsul.cli.setup import host, texts
 from proconsul.config import sockaddr, sockaddr_functions
 from proconsul.config.goflags import Parsed
-from proconsul.domain.enrolment import CLIENT, GATEWAY, NODE_NAME, ROLES, SERVER
-from proconsul.domain.invitations import LINE_PREFIX, InvitationLine
+from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
+from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, NODE_NAME, ROLES, SERVER
 from proconsul.util.address import Address, host_port
 
 GATEWAY_PORT = 8443

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from proconsul.agent import tokens as agent_tokens
 from proconsul.cli.command import out
-from proconsul.cli.envoy.bootstrap import find_envoy
 from proconsul.cli.errors import CommandError
+from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.cli.setup import credentials, host, services, texts
 from proconsul.cli.setup.credentials import PENDING_KEY_FILE, Credentials, new_token
 from proconsul.cli.setup.plan import GATEWAY_PORT, Plan, make_plan
@@ -25,8 +25,8 @@ from proconsul.cluster import tls_files
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
-from proconsul.domain.enrolment import GATEWAY
-from proconsul.domain.invitations import ID_CHARS, hash_secret
+from proconsul.domain.enrolment.invitations import ID_CHARS, hash_secret
+from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.pki.pins import pinned_roots
 from proconsul.util import defaults
 

@@ -1,6 +1,6 @@
 """Follows a call through its discovery chain, and combines the hops into one verdict. It does no I/O.
 
-Failover is that of `envoy/upstreams.py`: Envoy moves on if it cannot connect to a target, but not if the
+Failover is that of `mesh/envoy/upstreams.py`: Envoy moves on if it cannot connect to a target, but not if the
 target accepts the connection and then refuses the call. A terminating gateway of a failing service is
 used only if there is nothing else.
 """
@@ -21,12 +21,12 @@ from proconsul.diagnostics.explanation.measured import explain_denial, explain_s
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
-from proconsul.domain.catalog import MeshGatewayConfig
-from proconsul.domain.config_entries.kinds import ServiceRouteHTTPMatch
-from proconsul.domain.discovery_chain import types as chains
+from proconsul.domain.catalog.types import MeshGatewayConfig
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.mesh_requests import ConfigEntryQuery, DiscoveryChainRequest
-from proconsul.domain.mesh_rules import (
+from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
+from proconsul.domain.mesh.discovery_chain import types as chains
+from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
+from proconsul.domain.mesh.rules import (
     failover_order,
     gateway_mode_entries,
     gateway_mode_of,
@@ -34,7 +34,7 @@ from proconsul.domain.mesh_rules import (
     proxy_filter,
     without_ignored_checks,
 )
-from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
+from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.rpc import methods
 
 PATHS_MAX = 64

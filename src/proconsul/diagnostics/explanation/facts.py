@@ -1,7 +1,7 @@
 """The servers' responses from which a call is evaluated.
 
 `diagnose` reads them here. A request without a response is noted in `missing`, and the collector sends it
-before it runs `diagnose` again. The requests are those that `agent/proxies/fetch.py` makes for Envoy.
+before it runs `diagnose` again. The requests are those that `mesh/proxycfg/fetch.py` makes for Envoy.
 """
 
 from __future__ import annotations

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
-from proconsul.domain import catalog
-from proconsul.domain.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh_rules import first_gateways, health_of
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
-from proconsul.federation.status_faults import restart_agent
+from proconsul.federation.status.faults import restart_agent
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
 

@@ -1,4 +1,4 @@
-"""Evaluates whether the destination lets the source in, as the rules of `envoy/rbac.py` do."""
+"""Evaluates whether the destination lets the source in, as the rules of `mesh/envoy/rbac.py` do."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
-from proconsul.domain import intention as ixn
-from proconsul.domain import mesh_requests
-from proconsul.domain.catalog import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
-from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.intention_permissions import (
+from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
+from proconsul.domain.mesh import requests as mesh_requests
+from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionPermission,
     provider_names,
 )
-from proconsul.domain.mesh_rules import REQUIRE_JWT, grant_of
-from proconsul.envoy.settings import Settings
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.rules import REQUIRE_JWT, grant_of
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))

@@ -22,17 +22,17 @@ from proconsul.diagnostics.explanation.instances import (
 )
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
-from proconsul.diagnostics.probes.findings import Problem
 from proconsul.domain.base import prepared
-from proconsul.domain.catalog import CONNECT_PROXY
-from proconsul.domain.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.federation import ServerReportRequest
-from proconsul.domain.mesh_rules import first_gateways
+from proconsul.domain.catalog.types import CONNECT_PROXY
+from proconsul.domain.federation.states import ServerReportRequest
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.envoy.names import service_sni
-from proconsul.federation.reports import ProbeReport
-from proconsul.federation.status_causes import is_denial
-from proconsul.federation.status_faults import clock_skew, look_there, restart_agent
+from proconsul.federation.status.causes import is_denial
+from proconsul.federation.status.faults import clock_skew, look_there, restart_agent
+from proconsul.federation.status.overview.findings import Problem
+from proconsul.federation.status.reports import ProbeReport
+from proconsul.mesh.envoy.names import service_sni
 from proconsul.rpc import methods
 from proconsul.util.address import Address, host_port
 

@@ -1,4 +1,4 @@
-"""The response of `mesh why`. Its JSON is public, and docs/mesh-why.md describes it."""
+"""The response of `mesh why`. Its JSON is public, and docs/how-to/mesh-why.md describes it."""
 
 from __future__ import annotations
 

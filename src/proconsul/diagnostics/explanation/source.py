@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows, first_lines, restart_sidecars
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
-from proconsul.domain import catalog
-from proconsul.domain.mesh_requests import DiscoveryChainRequest
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.mesh.requests import DiscoveryChainRequest
+from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.virtual_ips import ImplicitUpstreamsRequest
-from proconsul.envoy.settings import Settings
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from proconsul.agent.mesh.leaf import SPREAD_S
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop, shortened
-from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.errors import NO_PATH_TO_DATACENTER
+from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.ca.leaf import SPREAD_S
 from proconsul.pki.ca import BACKDATE
 from proconsul.pki.certificates import CertificateFacts, facts_of
 from proconsul.rpc import methods

@@ -10,11 +10,11 @@ from msgspec import Struct, field
 
 from proconsul.agent import certificates as watch
 from proconsul.diagnostics.inventory.client import Gap, InventoryClient
-from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.requests import ACLTokenListRequest
 from proconsul.domain.acl.types import ACLTokenListStub
 from proconsul.domain.base import GoStruct, bytes_of, wire_name
-from proconsul.domain.connect import CARoot
+from proconsul.domain.enrolment import held_certificates as held
+from proconsul.domain.mesh.ca.types import CARoot
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.descriptions import describe_certificates
 from proconsul.rpc import methods

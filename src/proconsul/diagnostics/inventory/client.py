@@ -14,7 +14,7 @@ from proconsul.domain.errors import (
     CONNECT_DISABLED,
     is_permission_denied,
 )
-from proconsul.domain.history import LastKnown, LastKnownRequest
+from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller, with_options

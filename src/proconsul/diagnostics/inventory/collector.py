@@ -9,8 +9,12 @@ from statistics import median
 
 from proconsul.diagnostics.inventory.client import FAILURES, PING_S, InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES, SERVICE_FAILOVER, SERVICE_INTENTIONS
-from proconsul.domain.coordinate import DatacenterMap
+from proconsul.domain.catalog.coordinate import DatacenterMap
+from proconsul.domain.mesh.config_entries.kinds import (
+    ENTRY_TYPES,
+    SERVICE_FAILOVER,
+    SERVICE_INTENTIONS,
+)
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods

@@ -10,15 +10,15 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from proconsul.diagnostics.inventory.client import Gap
-from proconsul.domain import catalog
-from proconsul.domain import intention as ixn
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.config_entries.kinds import WILDCARD, ConfigEntry
-from proconsul.domain.gateways import services_behind
-from proconsul.domain.mesh_rules import grant_of
-from proconsul.domain.nearest import Neighbor
-from proconsul.domain.operator import RaftServer
-from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.rules import grant_of
+from proconsul.domain.operator.types import RaftServer
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.runtime.scheduler import OVER_BUDGET, OverBudgetError
 from proconsul.util.gocase import go_lower
 

@@ -12,7 +12,7 @@ from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Situation
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import CONSUL_SERVICE
+from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.util.gocase import go_lower
 
 Links = Collection[tuple[str, str]]

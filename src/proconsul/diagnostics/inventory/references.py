@@ -8,13 +8,13 @@ from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLRole, ACLTokenListStub
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import CONNECT_PROXY, CheckServiceNode
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
+from proconsul.domain.mesh.config_entries.kinds import (
     SERVICE_RESOLVER,
     ConfigEntry,
     ServiceResolverConfigEntry,
 )
-from proconsul.domain.mesh_requests import ConfigEntryQuery
+from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
 

@@ -8,24 +8,28 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import NamedTuple
 
-from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.inventory.client import Gap
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
-from proconsul.domain import catalog
-from proconsul.domain.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
-from proconsul.domain.config_entries.resolve import central_upstreams
-from proconsul.domain.discovery_chain.compile import compile_chain
-from proconsul.domain.discovery_chain.nearest import dns_failover
-from proconsul.domain.discovery_chain.types import ChainEntries, CompileRequest, DiscoveryTarget
-from proconsul.domain.gateways import services_behind
-from proconsul.domain.mesh_rules import (
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
+from proconsul.domain.mesh.config_entries.resolve import central_upstreams
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
+from proconsul.domain.mesh.discovery_chain.types import (
+    ChainEntries,
+    CompileRequest,
+    DiscoveryTarget,
+)
+from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.mesh.rules import (
     allowed_destinations,
     failover_order,
     gateway_mode_entries,
     gateway_mode_of,
 )
-from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.domain.query_template import CompiledTemplate, compile_template
+from proconsul.domain.queries.template import CompiledTemplate, compile_template
+from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
+from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 

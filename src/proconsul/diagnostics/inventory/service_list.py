@@ -23,7 +23,7 @@ from proconsul.diagnostics.inventory.client import (
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, as_unknown, merge, summarise
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import ServiceDump
+from proconsul.domain.catalog.types import ServiceDump
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods

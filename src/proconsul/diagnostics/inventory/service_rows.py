@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog import types as catalog
 
 _SEVERITY = {catalog.WARNING: 1, catalog.CRITICAL: 2}
 

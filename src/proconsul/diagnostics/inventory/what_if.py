@@ -17,13 +17,13 @@ from proconsul.diagnostics.inventory.consequences import (
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, dns_route, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
-from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
-from proconsul.domain.config_entries.kinds import SERVICE_RESOLVER
-from proconsul.domain.discovery_chain.nearest import dns_failover
-from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import DomainError
-from proconsul.domain.intention import DENY
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER
+from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.intentions.types import DENY
 from proconsul.util.gocase import go_lower
 
 OUTCOMES = NOWHERE, UNKNOWN, FAILS_OVER, REDUCED = "nowhere", "unknown", "fails-over", "reduced"

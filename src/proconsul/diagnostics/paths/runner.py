@@ -13,13 +13,13 @@ from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
-from proconsul.diagnostics.probes import findings
-from proconsul.diagnostics.probes.client import ProbeClient
-from proconsul.diagnostics.probes.findings import Problem
-from proconsul.diagnostics.probes.matrix import not_known
 from proconsul.domain.errors import ACL_NOT_FOUND
-from proconsul.federation.reports import DatacenterProbe, ServerProbe
-from proconsul.federation.status_causes import Cause
+from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.overview import findings
+from proconsul.federation.status.overview.client import ProbeClient
+from proconsul.federation.status.overview.findings import Problem
+from proconsul.federation.status.overview.matrix import not_known
+from proconsul.federation.status.reports import DatacenterProbe, ServerProbe
 
 
 class PathTest:

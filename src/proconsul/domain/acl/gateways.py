@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from proconsul.domain.catalog import MESH_GATEWAY, NodeService
+from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
 from proconsul.domain.errors import PermissionDeniedError
 
 _SIDECAR = "-sidecar-proxy"

@@ -11,9 +11,9 @@ from typing import Any, TypeAlias
 
 from msgspec import UnsetType
 
-from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog import ConnectProxyConfig, EnvoyExtension
+from proconsul.domain.catalog.access_logs import AccessLogs
+from proconsul.domain.catalog.types import ConnectProxyConfig, EnvoyExtension
 from proconsul.domain.errors import PermissionDeniedError
 
 RawSetting: TypeAlias = tuple[str, object]

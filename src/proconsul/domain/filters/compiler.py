@@ -14,7 +14,7 @@ from proconsul.domain.filters.fields import Fields, Mapping, Scalar, Sequence, S
 from proconsul.domain.filters.filter import Filter, FilterError, Meter, Test
 from proconsul.domain.filters.grammar import parse
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
-from proconsul.domain.regexp import SIZE_MAX, RegexpError, compile_regexp
+from proconsul.domain.golang.regexp import SIZE_MAX, RegexpError, compile_regexp
 from proconsul.util.goquote import go_quote
 
 _COMPARISON_COST, _ITEM_COST = 50, 20

@@ -19,7 +19,7 @@ from typing import Any, TypeAlias, TypeVar
 import msgspec
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.regexp import compile_regexp
+from proconsul.domain.golang.regexp import compile_regexp
 from proconsul.util.steps import Steps
 
 ROW_COST_MAX, COST_MAX = 10_000_000, 1_000_000_000

@@ -1,7 +1,7 @@
 """Encodes JSON to the same bytes as Go's encoder.
 
 `<`, `>` and `&` are escaped, floats have Go's form, and bytes that are not UTF-8 are replaced. The caller
-decides which fields are omitted, null or empty (`domain.json_view`).
+decides which fields are omitted, null or empty (`domain.codec.json_view`).
 """
 
 from __future__ import annotations

@@ -6,15 +6,7 @@ import ipaddress
 import re
 from functools import lru_cache
 
-from proconsul.domain.catalog import (
-    NODE_MAINTENANCE,
-    SERVICE_MAINTENANCE_PREFIX,
-    CheckServiceNode,
-    HealthCheck,
-    Node,
-    NodeService,
-)
-from proconsul.domain.tagged_addresses import (
+from proconsul.domain.catalog.tagged_addresses import (
     ANY_FAMILY,
     IPV4,
     IPV6,
@@ -22,6 +14,14 @@ from proconsul.domain.tagged_addresses import (
     choose_address,
     choose_service_address,
     wan_port,
+)
+from proconsul.domain.catalog.types import (
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE_PREFIX,
+    CheckServiceNode,
+    HealthCheck,
+    Node,
+    NodeService,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.wire import dns

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import is_no_path_to_datacenter
-from proconsul.domain.nearest import Neighbor
 from proconsul.interfaces.dns.addresses import is_healthy
 from proconsul.interfaces.dns.lookups import Lookups, MustWait
 from proconsul.interfaces.dns.questions import ServiceQuestion

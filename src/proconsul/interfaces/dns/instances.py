@@ -6,7 +6,7 @@ import struct
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
-from proconsul.domain.catalog import CheckServiceNode, Node
+from proconsul.domain.catalog.types import CheckServiceNode, Node
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError

@@ -9,12 +9,10 @@ import msgspec
 from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
-from proconsul.agent.cache_types import HEALTH_SERVICES, NODE_SERVICES, PREPARED_QUERY, CacheType
-from proconsul.agent.views.health import ViewResponse
-from proconsul.domain import catalog as c
 from proconsul.domain import options as o
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import QUERY_NOT_FOUND, is_no_path_to_datacenter
-from proconsul.domain.prepared_query import (
+from proconsul.domain.queries.types import (
     IndexedPreparedQueries,
     PreparedQueryExecuteRequest,
     PreparedQueryExecuteResponse,
@@ -22,6 +20,13 @@ from proconsul.domain.prepared_query import (
 from proconsul.interfaces.dns.addresses import is_healthy
 from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceQuestion
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.reads.agent_cache.types import (
+    HEALTH_SERVICES,
+    NODE_SERVICES,
+    PREPARED_QUERY,
+    CacheType,
+)
+from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT

@@ -15,8 +15,8 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from proconsul.domain.catalog import CheckServiceNode, Node
-from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.domain.catalog.types import CheckServiceNode, Node
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.questions import (

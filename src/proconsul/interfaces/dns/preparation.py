@@ -9,7 +9,7 @@ from collections.abc import Hashable
 from functools import partial
 from typing import NamedTuple
 
-from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import InstanceRecords, Shape, instances_of
 from proconsul.interfaces.dns.srv_entries import SrvEntries, entries_of

@@ -11,8 +11,8 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import NamedTuple
 
-from proconsul.domain import catalog as c
-from proconsul.domain.prepared_query import InAnyOrder
+from proconsul.domain.catalog import types as c
+from proconsul.domain.queries.types import InAnyOrder
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.failover import nearest_instances
 from proconsul.interfaces.dns.instances import InstanceRecords, Shape, address_record, meta_records

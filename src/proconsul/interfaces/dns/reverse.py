@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
-from proconsul.domain.catalog import Node
+from proconsul.domain.catalog.types import Node
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.settings import DnsSettings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from proconsul.domain.agent_ca import RevokeRequest, RotateRequest
+from proconsul.domain.enrolment.agent_ca import RevokeRequest, RotateRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request

@@ -9,20 +9,20 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.api.registration import service_problem
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
-from proconsul.domain.definitions import (
+from proconsul.domain.catalog.definitions import (
     CheckDefinition,
     CheckType,
     DefinitionError,
     ServiceDefinition,
     validate_status,
 )
+from proconsul.domain.catalog.later_fields import without_later_fields
+from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
-from proconsul.domain.json_decode import decode_service_definition
-from proconsul.domain.json_view import json_view
-from proconsul.domain.later_fields import without_later_fields
-from proconsul.domain.registration import service_problem
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.api import HandlerResult, HttpApi

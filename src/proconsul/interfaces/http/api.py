@@ -16,7 +16,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
-from proconsul.agent.cache_types import CacheType
 from proconsul.domain.acl.authorizer import (
     UNPRIVILEGED_BYTES_MAX,
     UNPRIVILEGED_VALUES_MAX,
@@ -53,6 +52,7 @@ from proconsul.interfaces.http.revalidation import exchange_for
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
+from proconsul.reads.agent_cache.types import CacheType
 from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
@@ -66,7 +66,7 @@ from proconsul.util.nesting import VALUE_BYTES, VALUES_MAX
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.service_list import ServiceLists
-    from proconsul.diagnostics.probes.viewers import Viewers
+    from proconsul.federation.status.overview.viewers import Viewers
 
 log = logging.getLogger("proconsul.http")
 
@@ -240,7 +240,7 @@ class HttpApi:
     @cached_property
     def viewers(self) -> Viewers:
         """The probe results that each token has seen. Most agents never load this code."""
-        from proconsul.diagnostics.probes.viewers import Viewers
+        from proconsul.federation.status.overview.viewers import Viewers
 
         return Viewers(self.config.datacenter, self.agent.rpc, self.agent.scope.spawn)
 

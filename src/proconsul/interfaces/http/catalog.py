@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from proconsul.agent.cache_types import CATALOG_SERVICES, DATACENTERS, LIST_SERVICES
-from proconsul.domain.catalog import (
+from proconsul.domain.api.json_decode import decode_json
+from proconsul.domain.catalog.types import (
     DeregisterRequest,
     IndexedNodes,
     IndexedNodeServiceList,
@@ -17,10 +17,9 @@ from proconsul.domain.catalog import (
     IndexedServices,
     RegisterRequest,
 )
-from proconsul.domain.gateways import IndexedGatewayServices
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import GoDecodeError
-from proconsul.domain.json_decode import decode_json
-from proconsul.domain.json_view import json_view
+from proconsul.domain.mesh.gateways import IndexedGatewayServices
 from proconsul.domain.options import (
     DatacentersRequest,
     DCSpecificRequest,
@@ -34,6 +33,7 @@ from proconsul.interfaces.http.options import meta_filters, query_options, query
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import CATALOG_SERVICES, DATACENTERS, LIST_SERVICES
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 

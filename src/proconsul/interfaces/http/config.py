@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.entry import ConfigEntryError
-from proconsul.domain.config_entries.forms import from_map, make
-from proconsul.domain.config_entries.messages import (
+from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
+from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.forms import from_map, make
+from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryRequest,
     ConfigEntryResponse,
     IndexedConfigEntries,
 )
-from proconsul.domain.config_entries.opaque import to_delete
-from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
-from proconsul.domain.golang.weak_decode import WeakDecodeError
-from proconsul.domain.json_view import json_view
-from proconsul.domain.mesh_requests import ConfigEntryQuery
+from proconsul.domain.mesh.config_entries.opaque import to_delete
+from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Row, Rows

@@ -11,17 +11,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.agent.mesh.connect import AuthorizeRequestError
-from proconsul.domain import connect as ca
+from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_json
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
+from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request, decode_errors
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.mesh.connect import AuthorizeRequestError
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError

@@ -9,11 +9,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.agent.cache_types import CA_ROOTS
-from proconsul.domain.connect import CARoot, IndexedCARoots
-from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates
+from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest, IndexedCoordinates
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
-from proconsul.domain.json_view import json_view
+from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
@@ -22,6 +21,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
 
 _PUBLIC_FIELDS = (

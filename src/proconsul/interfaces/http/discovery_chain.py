@@ -6,20 +6,23 @@ from typing import Any
 
 from msgspec import field
 
-from proconsul.agent.cache_types import DISCOVERY_CHAIN
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import MeshGatewayConfig
-from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryChainResponse
+from proconsul.domain.catalog.types import MeshGatewayConfig
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_decode
-from proconsul.domain.json_view import json_view
-from proconsul.domain.mesh_requests import DiscoveryChainRequest
+from proconsul.domain.mesh.discovery_chain.types import (
+    CompiledDiscoveryChain,
+    DiscoveryChainResponse,
+)
+from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Row
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import DISCOVERY_CHAIN
 from proconsul.rpc import methods
 
 _GATEWAY_MODES = frozenset({"", "none", "local", "remote"})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from proconsul.domain.definitions import UnknownIdError
+from proconsul.domain.catalog.definitions import UnknownIdError
 from proconsul.domain.errors import (
     ACL_NOT_FOUND,
     PERMISSION_DENIED,

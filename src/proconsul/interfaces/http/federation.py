@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from proconsul.domain.catalog import CheckServiceNode, DatacenterIndexedCheckServiceNodes
-from proconsul.domain.federation import (
+from proconsul.domain.catalog.types import CheckServiceNode, DatacenterIndexedCheckServiceNodes
+from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.federation.states import (
     FederationState,
     FederationStateQuery,
     FederationStateResponse,
     IndexedFederationStates,
 )
-from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request

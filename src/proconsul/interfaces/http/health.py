@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.agent.cache_types import HEALTH_SERVICES
-from proconsul.domain.catalog import IndexedCheckServiceNodes, IndexedHealthChecks
+from proconsul.domain.catalog.types import IndexedCheckServiceNodes, IndexedHealthChecks
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import MissingPermissionError
-from proconsul.domain.json_view import json_view
 from proconsul.domain.options import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import node_request, service_request
@@ -17,6 +16,7 @@ from proconsul.interfaces.http.options import meta_filters, query_options, query
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import HEALTH_SERVICES
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
 

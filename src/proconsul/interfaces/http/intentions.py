@@ -6,14 +6,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.agent.cache_types import INTENTION_MATCH
-from proconsul.domain import intention as ixn
-from proconsul.domain import mesh_requests as m
+from proconsul.domain.api.json_decode import decode_struct
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
-from proconsul.domain.intention_permissions import EVERY_REQUEST
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
+from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQUEST
+from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
@@ -21,6 +20,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import INTENTION_MATCH
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.enrolment.invitations import InviteRequest, RevokeRequest
 from proconsul.domain.errors import DomainError
-from proconsul.domain.invitations import InviteRequest, RevokeRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request

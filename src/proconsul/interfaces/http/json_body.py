@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.domain.catalog import is_large_row
+from proconsul.domain.catalog.types import is_large_row
 from proconsul.domain.golang.json import escape_html, to_json, unescaped_json
 from proconsul.runtime.encoder import join_batches
 

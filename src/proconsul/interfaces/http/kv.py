@@ -8,7 +8,7 @@ from urllib.parse import quote_plus, unquote
 import msgspec
 
 from proconsul.domain.errors import is_permission_denied
-from proconsul.domain.kv import (
+from proconsul.domain.kv.types import (
     KV_CAS,
     KV_DELETE,
     KV_DELETE_CAS,

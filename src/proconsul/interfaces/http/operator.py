@@ -8,11 +8,11 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain.autopilot import ServerHealth
+from proconsul.domain.api.json_decode import decode_struct
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_as
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
-from proconsul.domain.operator import (
+from proconsul.domain.operator.autopilot import ServerHealth
+from proconsul.domain.operator.types import (
     DEFAULT_AUTOPILOT,
     AutopilotConfig,
     AutopilotSetConfigRequest,

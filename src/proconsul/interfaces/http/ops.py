@@ -11,11 +11,11 @@ from typing import Any
 
 from proconsul.agent.events import VERSION_MAX, FiredEvent, ReceivedEvent, check_event, encode_event
 from proconsul.domain.base import raw_bytes
-from proconsul.domain.definitions import multierror
+from proconsul.domain.catalog.definitions import multierror
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import ACL_NOT_FOUND
 from proconsul.domain.golang.parse import parse_fields
-from proconsul.domain.json_view import json_view
-from proconsul.domain.operator import EventFireRequest, KeyringRequest, KeyringResponse
+from proconsul.domain.operator.types import EventFireRequest, KeyringRequest, KeyringResponse
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows

@@ -7,13 +7,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.agent.cache_types import PREPARED_QUERY
-from proconsul.domain import prepared_query as q
+from proconsul.domain.api.json_decode import decode_struct
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.golang.parse import parse_json
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, QuerySource
+from proconsul.domain.queries import types as q
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows
@@ -22,6 +21,7 @@ from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import meta_view
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import PREPARED_QUERY
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
 from proconsul.util.errors import ProconsulError

@@ -6,8 +6,13 @@ from typing import Any
 
 from msgspec import Raw, to_builtins
 
+from proconsul.domain.federation.promotion import (
+    MANUAL_PROCEDURE,
+    Conflict,
+    PromoteRequest,
+    PromotionPlan,
+)
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.promotion import MANUAL_PROCEDURE, Conflict, PromoteRequest, PromotionPlan
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows

@@ -6,17 +6,16 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import (
+from proconsul.domain.api.json_decode import decode_struct
+from proconsul.domain.catalog.types import (
     CONSUL_SERVICE,
     CRITICAL,
     SERF_CHECK_ID,
 )
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import parse_json
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
-from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
-from proconsul.domain.session import (
+from proconsul.domain.kv.session import (
     BEHAVIOR_RELEASE,
     SESSION_CREATE,
     SESSION_DESTROY,
@@ -25,6 +24,7 @@ from proconsul.domain.session import (
     SessionRequest,
     SessionSpecificRequest,
 )
+from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows

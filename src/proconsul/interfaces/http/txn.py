@@ -10,15 +10,14 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
-from proconsul.domain.catalog import HealthCheck, Node, NodeService, Weights
+from proconsul.domain.catalog.types import HealthCheck, Node, NodeService, Weights
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.fields import Tag, tagged
 from proconsul.domain.golang.parse import GoDecodeError, parse_as
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.txn import (
+from proconsul.domain.kv.txn import (
     TXN_OPS_MAX,
     TxnCheckOp,
     TxnKVOp,
@@ -32,6 +31,7 @@ from proconsul.domain.txn import (
     TxnServiceOp,
     writes,
 )
+from proconsul.domain.kv.types import DirEntry
 from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows

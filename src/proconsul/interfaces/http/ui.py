@@ -13,10 +13,10 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CONNECT_PROXY, CheckServiceNode, NodeInfo
+from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import is_no_leader
-from proconsul.domain.gateways import GatewayService, ServiceInfo
-from proconsul.domain.json_view import json_view
+from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
 from proconsul.domain.options import (
     DCSpecificRequest,
     NodeSpecificRequest,
@@ -72,7 +72,7 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/services, which Consul does not have (docs/all-datacenters.md)."""
+    """GET /v1/internal/federation/services, which Consul lacks (docs/reference/all-datacenters.md)."""
     wait_ns, seen = wait_options(req)
     waiting_s = wait_s(wait_ns, BlockingLimits(), random.SystemRandom())
     token = api.token(req) if api.config.acls_enabled else ""

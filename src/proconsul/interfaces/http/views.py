@@ -1,6 +1,6 @@
 """The JSON of the agent's own endpoints, where Consul sends the structs of its API client.
 
-All other responses use `domain.json_view`.
+All other responses use `domain.codec.json_view`.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from proconsul.domain.catalog import CONNECT_PROXY, DEFAULT_WEIGHTS, HealthCheck, NodeService
-from proconsul.domain.client_json import check_for_client, in_client_order
+from proconsul.domain.api.client_json import check_for_client, in_client_order
+from proconsul.domain.catalog.types import CONNECT_PROXY, DEFAULT_WEIGHTS, HealthCheck, NodeService
+from proconsul.domain.codec.json_view import View, compile_view, json_view
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.hashstructure import NamedStruct, go_hash
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.json_view import View, compile_view, json_view
 
 _OMITTED_IF_EMPTY = ("CreateIndex", "ModifyIndex", "Proxy", "Connect")
 _ALWAYS_IN_UPSTREAM = frozenset({"DestinationName", "MeshGateway"})

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.golang.parse import parse_json
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.virtual_ips import ManualVIPsRequest
+from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import decode_errors
 from proconsul.interfaces.http.query import ApiRequest

@@ -10,9 +10,13 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CheckServiceNode, Node, NodeService, ServiceNode
-from proconsul.domain.json_view import View, json_view
-from proconsul.domain.tagged_addresses import choose_address, choose_service_address, wan_port
+from proconsul.domain.catalog.tagged_addresses import (
+    choose_address,
+    choose_service_address,
+    wan_port,
+)
+from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService, ServiceNode
+from proconsul.domain.codec.json_view import View, json_view
 from proconsul.interfaces.http.settings import HttpApiConfig
 
 _Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode

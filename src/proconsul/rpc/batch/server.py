@@ -18,7 +18,7 @@ from proconsul.rpc.batch.outbox import Outbox
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.methods import WRITES
-from proconsul.rpc.server_session import MESSAGE_S, Dispatch, error_message, send_rest
+from proconsul.rpc.server.session import MESSAGE_S, Dispatch, error_message, send_rest
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.scheduler import running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import FilterError
-from proconsul.domain.messages import MessageType
-from proconsul.domain.validate import is_uuid
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint

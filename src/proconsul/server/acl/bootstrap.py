@@ -13,8 +13,8 @@ from pathlib import Path
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.federation import raw_time
-from proconsul.domain.messages import MessageType
+from proconsul.domain.federation.states import raw_time
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import token_id

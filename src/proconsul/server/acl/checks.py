@@ -13,6 +13,7 @@ from typing import TypeVar
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from proconsul.acl.filtering import require
 from proconsul.domain.acl.templates import check_template
 from proconsul.domain.acl.types import (
     IDENTITY_NAME,
@@ -25,8 +26,7 @@ from proconsul.domain.acl.types import (
     ACLTemplatedPolicy,
     TemplatedPolicies,
 )
-from proconsul.domain.validate import is_uuid
-from proconsul.server.acl_filtering import require
+from proconsul.domain.catalog.validate import is_uuid
 from proconsul.server.reads import RequestError
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries

@@ -17,16 +17,16 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import encode
-from proconsul.domain.federation import raw_time
+from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.federation.states import raw_time
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import SERVER_TOKEN
-from proconsul.domain.validate import is_uuid
-from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.primary.fingerprint import ROW_ID, federation_fingerprint
+from proconsul.server.replication.fingerprint import ROW_ID, federation_fingerprint
+from proconsul.server.replication.replicator import Replicator
 from proconsul.server.subsystem import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES

@@ -16,7 +16,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, legacy_of, legacy_policy
 from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint

@@ -22,7 +22,7 @@ from proconsul.domain.errors import (
     PermissionDeniedError,
 )
 from proconsul.domain.filters.filter import FilterError
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.system import AclSystem

@@ -18,7 +18,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.levels import Level
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext

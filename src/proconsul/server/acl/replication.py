@@ -18,8 +18,7 @@ from msgspec import UNSET, Raw
 from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.federation import ZERO_TIME, raw_time
-from proconsul.federation.replicator import RateLimits, Replicator, RoundProgress
+from proconsul.domain.federation.states import ZERO_TIME, raw_time
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replicated import (
     ReplicatedKind,
@@ -29,6 +28,7 @@ from proconsul.server.acl.replicated import (
     ReplicationError,
 )
 from proconsul.server.context import ServerContext
+from proconsul.server.replication.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps

@@ -19,7 +19,7 @@ from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.scheduler import run_steps

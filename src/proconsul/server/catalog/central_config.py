@@ -7,10 +7,10 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
-from proconsul.domain.config_entries.kinds import PROXY_CONFIG_GLOBAL, PROXY_DEFAULTS
-from proconsul.domain.config_entries.messages import ServiceConfigResponse
-from proconsul.domain.config_entries.resolve import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.mesh.config_entries.kinds import PROXY_CONFIG_GLOBAL, PROXY_DEFAULTS
+from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
+from proconsul.domain.mesh.config_entries.resolve import (
     Find,
     merged,
     request_for,

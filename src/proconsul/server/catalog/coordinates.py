@@ -8,10 +8,10 @@ from collections.abc import Iterable, Mapping
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
-from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
-from proconsul.domain.bounds import NAME_CHARS_MAX, too_long
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog import coordinate as co
+from proconsul.domain.catalog.bounds import NAME_CHARS_MAX, too_long
+from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods

@@ -7,20 +7,21 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
+from proconsul.acl.filtering import AclFilter, sees_row, sees_service
 from proconsul.domain import options as o
-from proconsul.domain.bounds import excess_in_node
-from proconsul.domain.catalog import service_node
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.bounds import excess_in_node
+from proconsul.domain.catalog.types import service_node
+from proconsul.domain.catalog.validate import wrong_uuid
 from proconsul.domain.filters.filter import Filter
-from proconsul.domain.messages import MessageType
-from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest
-from proconsul.domain.validate import wrong_uuid
+from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.pool import GossipPool
+from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl_filtering import AclFilter, sees_row, sees_service
 from proconsul.server.catalog.central_config import merge_rows, merge_service, merge_service_node
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
@@ -30,7 +31,6 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
 from proconsul.server.catalog.write_permissions import authorize_deregister, authorize_register
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, count_query, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog.checks import MisspelledCheckError

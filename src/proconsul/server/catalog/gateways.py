@@ -4,22 +4,26 @@ from __future__ import annotations
 
 from functools import partial
 
+from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog import TERMINATING_GATEWAY, CheckServiceNode, IndexedCheckServiceNodes
-from proconsul.domain.config_entries.kinds import MESH
-from proconsul.domain.gateways import (
+from proconsul.domain.catalog.types import (
+    TERMINATING_GATEWAY,
+    CheckServiceNode,
+    IndexedCheckServiceNodes,
+)
+from proconsul.domain.mesh.config_entries.kinds import MESH
+from proconsul.domain.mesh.gateways import (
     GatewayService,
     IndexedGatewayServices,
     IndexedServiceDump,
     ServiceInfo,
 )
-from proconsul.domain.mesh_rules import is_terminating
+from proconsul.domain.mesh.rules import is_terminating
+from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.util.steps import Steps, filter_rows, map_rows
 

@@ -7,21 +7,21 @@ from functools import partial
 
 from msgspec import UNSET
 
-from proconsul.domain import catalog as c
+from proconsul.acl.filtering import AclFilter, require, sees_row
 from proconsul.domain import options as o
-from proconsul.domain.config_entries.kinds import SERVICE_FAILOVER
-from proconsul.domain.discovery_chain.nearest import dns_failover, fails_over
-from proconsul.domain.discovery_chain.types import ChainEntries
-from proconsul.domain.nearest import RANKING
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.nearest import RANKING
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_FAILOVER
+from proconsul.domain.mesh.discovery_chain.nearest import dns_failover, fails_over
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.options import QuerySource
+from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl_filtering import AclFilter, require, sees_row
 from proconsul.server.catalog.central_config import merge_instance, merge_rows
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, count_query, select_rows
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult

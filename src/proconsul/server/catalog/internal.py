@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from proconsul.domain import catalog as c
+from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o
-from proconsul.domain.mesh_requests import IntentionQueryRequest
+from proconsul.domain.catalog import types as c
+from proconsul.domain.mesh.requests import IntentionQueryRequest
+from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.overviews import count_by_health, intentions_behind, topology
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner
 from proconsul.util.steps import Steps, map_rows
 

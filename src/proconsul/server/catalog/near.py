@@ -7,7 +7,7 @@ from collections.abc import Callable
 from operator import attrgetter
 from typing import TypeVar
 
-from proconsul.domain.coordinate import Coordinate
+from proconsul.domain.catalog.coordinate import Coordinate
 from proconsul.domain.options import QuerySource
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.server.context import ServerContext

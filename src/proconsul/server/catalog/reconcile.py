@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CONSUL_SERVICE,
     CRITICAL,
     PASSING,

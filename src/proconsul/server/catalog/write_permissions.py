@@ -12,17 +12,17 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
+from proconsul.acl.filtering import require
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import RawSetting, authorize_raw_settings, raw_settings_of
-from proconsul.domain.config_entries.kinds import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
+from proconsul.domain.mesh.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
 )
-from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
-from proconsul.server.acl_filtering import require
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from proconsul.domain.base import encode
-from proconsul.rpc.grpc import GrpcError, Status
+from proconsul.rpc.grpc.session import GrpcError, Status
 from proconsul.server.grpc.schema import SCHEMA
 from proconsul.server.streaming.publisher import Event
 from proconsul.server.streaming.topics import Subject, Topic

@@ -11,17 +11,17 @@ from typing import Any
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.operator import TransferLeaderRequest
+from proconsul.domain.operator.types import TransferLeaderRequest
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.net.stream import PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.blocking import AHEAD_S, wait_s
-from proconsul.rpc.grpc import GrpcCall, GrpcError, GrpcSession, Status
-from proconsul.rpc.grpc_transfer import TOKEN, TRANSFER_LEADER
+from proconsul.rpc.grpc.session import GrpcCall, GrpcError, GrpcSession, Status
+from proconsul.rpc.grpc.transfer import TOKEN, TRANSFER_LEADER
 from proconsul.rpc.limits import SharedLimits
-from proconsul.rpc.listener import StreamSlot
-from proconsul.rpc.server_session import Dispatch
+from proconsul.rpc.server.listener import StreamSlot
+from proconsul.rpc.server.session import Dispatch
 from proconsul.rpc.table import Method
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import run_steps

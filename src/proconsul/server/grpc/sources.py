@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Hashable
 from typing import Any
 
-from proconsul.domain.mesh_requests import ConfigEntryQuery
+from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

@@ -5,19 +5,19 @@ from __future__ import annotations
 import logging
 import time
 
-from proconsul.domain import kv
+from proconsul.acl.filtering import AclFilter, require
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field
-from proconsul.domain.messages import MessageType
-from proconsul.domain.session import id_problem
+from proconsul.domain.kv import types as kv
+from proconsul.domain.kv.session import id_problem
+from proconsul.domain.log.messages import MessageType
+from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl_filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
-from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.steps import Steps, filter_rows

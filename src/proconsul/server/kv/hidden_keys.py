@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.server.acl_filtering import AclFilter
+from proconsul.acl.filtering import AclFilter
 from proconsul.state.store import Store
 from proconsul.state.watch import Watch
 

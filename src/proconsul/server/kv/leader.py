@@ -11,8 +11,8 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection
 
-from proconsul.domain.kv import TombstoneRequest
-from proconsul.domain.messages import MessageType
+from proconsul.domain.kv.types import TombstoneRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 

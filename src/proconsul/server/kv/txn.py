@@ -10,13 +10,13 @@ from itertools import accumulate
 
 from msgspec.structs import replace
 
-from proconsul.domain import kv
+from proconsul.acl.filtering import AclFilter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field, is_nil
-from proconsul.domain.bounds import excess_in_checks, excess_in_node
+from proconsul.domain.catalog.bounds import excess_in_checks, excess_in_node
 from proconsul.domain.errors import DomainError
-from proconsul.domain.messages import MessageType
-from proconsul.domain.txn import (
+from proconsul.domain.kv import types as kv
+from proconsul.domain.kv.txn import (
     TXN_OPS_MAX,
     TxnError,
     TxnKVOp,
@@ -28,10 +28,10 @@ from proconsul.domain.txn import (
     TxnResult,
     writes,
 )
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
 from proconsul.server.catalog.registration import prepared_service, refuse_repeated_tags
 from proconsul.server.context import ServerContext

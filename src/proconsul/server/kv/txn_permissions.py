@@ -7,10 +7,10 @@ caller may see the node. Consul 1.8 gives that error only if the row does not ex
 
 from __future__ import annotations
 
-from proconsul.domain import kv
+from proconsul.acl.filtering import require
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.txn import TxnCheckOp, TxnNodeOp, TxnOp, TxnServiceOp
-from proconsul.server.acl_filtering import require
+from proconsul.domain.kv import types as kv
+from proconsul.domain.kv.txn import TxnCheckOp, TxnNodeOp, TxnOp, TxnServiceOp
 from proconsul.server.catalog.write_permissions import CatalogPermissions
 from proconsul.server.reads import RequestError
 from proconsul.state import txn as state

@@ -14,13 +14,13 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import level_of, may_vote
 from proconsul.domain.levels import Level
 from proconsul.gossip.pool import GossipPool
+from proconsul.mesh.intentions.migration import migrate_for
+from proconsul.mesh.virtual_ips import allocation
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.catalog import allocation
 from proconsul.server.catalog.reconcile import live_owner
 from proconsul.server.context import ServerContext
-from proconsul.server.intentions.migration import migrate_for
 from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable

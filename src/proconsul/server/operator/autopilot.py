@@ -1,7 +1,7 @@
 """Autopilot checks the health of servers, gives them votes, and removes dead ones (agent/consul/autopilot).
 
-Only the leader acts. The rules are in `domain.autopilot`. Some are more careful than Consul's, for reasons
-that are in `docs/divergence.md`.
+Only the leader acts. The rules are in `domain.operator.autopilot`. Some are more careful than Consul's, for
+reasons that are in `docs/reference/divergence.md`.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
-from proconsul.domain import autopilot as ap
 from proconsul.domain.base import decode
-from proconsul.domain.operator import AutopilotConfig
+from proconsul.domain.operator import autopilot as ap
+from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.rpc.methods import RaftStats
@@ -31,7 +31,7 @@ from proconsul.wire.raft import RaftPeer, Suffrage
 
 if TYPE_CHECKING:
     from proconsul.raft.node import RaftNode
-    from proconsul.rpc.pool import ConnectionPool
+    from proconsul.rpc.client.pool import ConnectionPool
     from proconsul.server.context import ServerContext
     from proconsul.server.gossip import ServerGossip
     from proconsul.server.operator.status import RaftViews

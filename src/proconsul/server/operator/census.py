@@ -8,9 +8,9 @@ from contextlib import suppress
 import msgspec
 
 from proconsul.cluster.router import Router
-from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import prepared
+from proconsul.domain.enrolment import held_certificates as held
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus, QueryParams

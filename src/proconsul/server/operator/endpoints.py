@@ -7,10 +7,10 @@ import logging
 
 from msgspec.structs import replace
 
-from proconsul.domain import operator as op
 from proconsul.domain import options as o
-from proconsul.domain.autopilot import AutopilotState, OperatorHealthReply, state_of
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.operator import types as op
+from proconsul.domain.operator.autopilot import AutopilotState, OperatorHealthReply, state_of
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from proconsul.domain import operator as ops
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import MissingPermissionError
+from proconsul.domain.operator import types as ops
 from proconsul.gossip.core.serf import SerfError
 from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool

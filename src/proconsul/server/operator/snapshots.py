@@ -16,7 +16,7 @@ from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.domain import operator as op
 from proconsul.domain import options as o
+from proconsul.domain.operator import types as op
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods

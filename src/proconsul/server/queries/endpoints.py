@@ -10,21 +10,21 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver
-from proconsul.domain import prepared_query as q
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.errors import DomainError, MissingPermissionError
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.query_template import compile_template
+from proconsul.domain.queries import types as q
+from proconsul.domain.queries.template import compile_template
+from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
-from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
-from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, meta, read
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key

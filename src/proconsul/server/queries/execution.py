@@ -12,15 +12,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver
-from proconsul.domain import prepared_query as q
-from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
 from proconsul.domain.options import QueryOptions, QuerySource
+from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from proconsul.domain.catalog import CheckServiceNode
-from proconsul.domain.mesh_rules import is_terminating
-from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.mesh.rules import is_terminating
+from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
 from proconsul.state.catalog.results import has_meta
 from proconsul.state.store import Store
 from proconsul.util.gocase import equal_fold, go_lower

@@ -1,1 +1,1 @@
-"""The endpoints and the status of replication in a secondary datacenter."""
+"""The loop and the evidence with which a secondary copies the primary's data (ADR 17)."""

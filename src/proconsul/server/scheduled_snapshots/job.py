@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain.base import prepared
-from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
 from proconsul.runtime.subprocesses import start_command
 from proconsul.util.goduration import format_duration
 

@@ -15,7 +15,7 @@ import botocore.session
 from botocore import exceptions
 from botocore.config import Config
 
-from proconsul.domain.scheduled_snapshots import (
+from proconsul.domain.operator.scheduled_snapshots import (
     S3Settings,
     SnapshotName,
     SnapshotSchedule,

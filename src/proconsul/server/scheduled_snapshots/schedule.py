@@ -11,12 +11,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
-from proconsul.domain import connect as ca
 from proconsul.domain.base import prepared
-from proconsul.domain.messages import MessageType
-from proconsul.domain.scheduled_snapshots import SnapshotSchedule
-from proconsul.federation.reports import SavedSnapshot, SnapshotsReport
-from proconsul.federation.status_rows import rfc3339
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+from proconsul.federation.status.reports import SavedSnapshot, SnapshotsReport
+from proconsul.federation.status.rows import rfc3339
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots

@@ -13,7 +13,11 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
-from proconsul.domain.scheduled_snapshots import DIGEST_CHARS, SnapshotName, SnapshotSchedule
+from proconsul.domain.operator.scheduled_snapshots import (
+    DIGEST_CHARS,
+    SnapshotName,
+    SnapshotSchedule,
+)
 from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob
 from proconsul.server.scheduled_snapshots.stores import (

@@ -8,12 +8,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.filtering import AclFilter, require
 from proconsul.domain import options as o
-from proconsul.domain import session as s
-from proconsul.domain.messages import MessageType
+from proconsul.domain.kv import session as s
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl_filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, meta, read, select_rows
 from proconsul.server.sessions.timers import SessionTimers

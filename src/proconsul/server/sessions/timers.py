@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from proconsul.domain.messages import MessageType
-from proconsul.domain.session import SESSION_DESTROY, Session, SessionRequest
+from proconsul.domain.kv.session import SESSION_DESTROY, Session, SessionRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext

@@ -16,8 +16,8 @@ from functools import partial
 
 from msgspec import Raw
 
-from proconsul.domain import subscriptions as s
 from proconsul.domain.base import encode
+from proconsul.domain.catalog import subscriptions as s
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.forward import Forwarding

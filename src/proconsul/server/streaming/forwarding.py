@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from proconsul.domain import subscriptions as s
 from proconsul.domain.base import encode
+from proconsul.domain.catalog import subscriptions as s
 from proconsul.rpc.forward import Forwarding
 from proconsul.runtime.clients import BUSY, BusyError
 

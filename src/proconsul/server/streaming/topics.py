@@ -9,8 +9,8 @@ from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from proconsul.acl.filtering import readable_services, sees_service
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.server.acl_filtering import readable_services, sees_service
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows

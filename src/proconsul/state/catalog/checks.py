@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.compact import compact_check
+from proconsul.domain.catalog.types import (
     CRITICAL,
     HealthCheck,
     NodeService,
 )
-from proconsul.domain.compact import compact_check
 from proconsul.state import sessions
 from proconsul.state.catalog.indexes import (
     kind_index,

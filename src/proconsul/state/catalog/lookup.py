@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from itertools import chain
 
-from proconsul.domain.catalog import TERMINATING_GATEWAY
+from proconsul.domain.catalog.types import TERMINATING_GATEWAY
 from proconsul.state.catalog.indexes import service_index
 from proconsul.state.gateways import effective_links
 from proconsul.state.tables import (

@@ -6,14 +6,14 @@ import re
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.definitions import with_stored_sidecar
+from proconsul.domain.catalog.types import (
     CRITICAL,
     SERF_CHECK_ID,
     Node,
     RegisterRequest,
 )
-from proconsul.domain.definitions import with_stored_sidecar
-from proconsul.domain.validate import wrong_uuid
+from proconsul.domain.catalog.validate import wrong_uuid
 from proconsul.state import sessions
 from proconsul.state.catalog.checks import delete_check, ensure_check
 from proconsul.state.catalog.indexes import (

@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Iterable
 from functools import reduce
 from itertools import chain
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     ANY_STATE,
     MESH_GATEWAY,
     TERMINATING_GATEWAY,

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     CheckServiceNode,
     HealthCheck,
     Node,

@@ -9,13 +9,13 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from proconsul.domain.base import deep_equal
-from proconsul.domain.catalog import DEFAULT_WEIGHTS, NodeService, connect_target, mesh_name
-from proconsul.domain.compact import compact_service
-from proconsul.domain.config_entries.kinds import ConfigEntry
-from proconsul.domain.definitions import with_stored_sidecar
-from proconsul.domain.gateways import services_behind
-from proconsul.domain.validate import check_service_meta
-from proconsul.domain.virtual_ips import GATEWAY_TAG
+from proconsul.domain.catalog.compact import compact_service
+from proconsul.domain.catalog.definitions import with_stored_sidecar
+from proconsul.domain.catalog.types import DEFAULT_WEIGHTS, NodeService, connect_target, mesh_name
+from proconsul.domain.catalog.validate import check_service_meta
+from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
+from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.mesh.virtual_ips import GATEWAY_TAG
 from proconsul.state import gateways, virtual_ips
 from proconsul.state.catalog.checks import delete_checks_of_instance
 from proconsul.state.catalog.indexes import raise_service, service_index

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from proconsul.cluster import tls_files
-from proconsul.domain.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.pki import agent_ca, certs
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host

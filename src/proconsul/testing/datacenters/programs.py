@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
+from proconsul.cli.mesh.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.testing.datacenters.network import HostPorts
 from proconsul.testing.datacenters.spec import (
     GATEWAY_PORT,

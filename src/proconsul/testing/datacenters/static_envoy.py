@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from proconsul.domain.server_names import server_name
+from proconsul.domain.federation.server_names import server_name
 from proconsul.testing.datacenters.spec import GATEWAY_PORT, GATEWAY_SERVICE, RPC_PORT, Host
 from proconsul.util.defaults import DOMAIN
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from services_support import all_permissions, check_spec, tokens
 
 from proconsul.agent.checks import aliases as alias_checks
 from proconsul.agent.checks.aliases import AliasChecks, evaluate
@@ -21,11 +20,12 @@ from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.scripts import run_script
 from proconsul.agent.local_state import LocalState
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
+from tests.support.services_support import all_permissions, check_spec, tokens
 
 
 def script(code: str, **fields: Any) -> tuple[str, str]:

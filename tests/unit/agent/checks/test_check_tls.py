@@ -8,12 +8,12 @@ import threading
 from pathlib import Path
 
 import pytest
-from services_support import check_spec
 
 from proconsul.agent.checks.probes import AgentTls, Probes
-from proconsul.domain.catalog import CRITICAL, PASSING
+from proconsul.domain.catalog.types import CRITICAL, PASSING
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.testing.certs import CertificateFiles, TestAuthority
+from tests.support.services_support import check_spec
 
 
 async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -5,7 +5,6 @@ import random
 from collections.abc import Callable
 
 import pytest
-from services_support import check_spec
 
 from proconsul.agent.checks import network as probes
 from proconsul.agent.checks import probes as check_probes
@@ -13,10 +12,11 @@ from proconsul.agent.checks import runner as checks
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.local_state import LocalStateError
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
+from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.net.http.client import ClientResponse
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
+from tests.support.services_support import check_spec
 
 Result = tuple[str, str, str]
 

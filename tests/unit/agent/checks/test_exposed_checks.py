@@ -9,14 +9,14 @@ import pytest
 from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.local_state import LocalState
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     ConnectProxyConfig,
     ExposeConfig,
     HealthCheck,
     NodeService,
 )
-from proconsul.domain.definitions import CheckType
 
 
 class Node:

@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
 from proconsul.agent.checks.probes import CheckSpec, Probes
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.catalog.definitions import CheckType
 from proconsul.net.http.client import ClientResponse
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

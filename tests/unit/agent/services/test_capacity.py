@@ -5,16 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from services_support import NODE, FakeCatalog, tokens
-from test_many_checks import TTL, _run, _service
 
 from proconsul.agent import capacity
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes
-from proconsul.domain.catalog import ConnectProxyConfig, NodeService
-from proconsul.domain.definitions import CheckDefinition, DefinitionError, ServiceDefinition
+from proconsul.domain.catalog.definitions import CheckDefinition, DefinitionError, ServiceDefinition
+from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService
+from tests.support.services_support import NODE, FakeCatalog, tokens
+from tests.unit.agent.services.test_many_checks import TTL, _run, _service
 
 
 @pytest.fixture

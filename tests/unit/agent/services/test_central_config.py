@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from services_support import tokens
 
 from proconsul.agent.services.central_config import CentralConfig
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import StoredDefaults
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.types import (
     ConnectProxyConfig,
     ExposeConfig,
     ExposePath,
@@ -22,14 +21,15 @@ from proconsul.domain.catalog import (
     NodeService,
     Upstream,
 )
-from proconsul.domain.config_entries.messages import ServiceConfigResponse, UpstreamConfig
-from proconsul.domain.config_entries.resolve import merged
-from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
+from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse, UpstreamConfig
+from proconsul.domain.mesh.config_entries.resolve import merged
+from proconsul.domain.mesh.requests import ServiceConfigRequest, ServiceId
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.services_support import tokens
 
 PROXY = NodeService(
     id="p", service="web-proxy", kind="connect-proxy",

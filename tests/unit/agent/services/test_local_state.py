@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from proconsul.agent.local_state import LocalState, LocalStateError
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 
 
 def _state(interval_s: float = 0.0, *, discard_output: bool = False) -> LocalState:

@@ -11,9 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from line_counts import Lines
 from msgspec.structs import replace
-from services_support import NODE, FakeCatalog, FakeClock, tokens
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
@@ -21,10 +19,10 @@ from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes
 from proconsul.cluster.identity import Identity
-from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.definitions import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import (
     CheckDefinition,
     CheckType,
     DefinitionError,
@@ -32,6 +30,8 @@ from proconsul.domain.definitions import (
 )
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
+from tests.support.line_counts import Lines
+from tests.support.services_support import NODE, FakeCatalog, FakeClock, tokens
 
 TTL = CheckType(ttl_ns=3600 * 10**9)
 LARGE_TAGS = ["x" * 60_000]

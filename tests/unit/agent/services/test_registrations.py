@@ -9,7 +9,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from services_support import NODE, FakeCatalog, FakeClock, all_permissions, tokens
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
@@ -17,8 +16,8 @@ from proconsul.agent.services.configured import ConfiguredDefinitions
 from proconsul.agent.services.persisted import NotKeptError, Registration
 from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity
-from proconsul.domain import catalog as c
-from proconsul.domain.definitions import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.definitions import (
     CheckDefinition,
     CheckType,
     DefinitionError,
@@ -26,6 +25,7 @@ from proconsul.domain.definitions import (
     UnknownIdError,
 )
 from proconsul.runtime.scope import TaskScope
+from tests.support.services_support import NODE, FakeCatalog, FakeClock, all_permissions, tokens
 
 TTL = 30_000_000_000
 SHOP = ServiceDefinition(

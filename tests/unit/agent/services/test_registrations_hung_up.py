@@ -14,7 +14,7 @@ import pytest
 from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import StoredReport
-from proconsul.domain.catalog import NodeService
+from proconsul.domain.catalog.types import NodeService
 from proconsul.runtime.scope import TaskScope
 
 

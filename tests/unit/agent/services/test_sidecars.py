@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from proconsul.agent.services import sidecars
-from proconsul.domain.catalog import NodeService, ServiceConnect
-from proconsul.domain.definitions import DefinitionError, ServiceDefinition
-from proconsul.domain.json_decode import decode_service_definition
+from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.catalog.definitions import DefinitionError, ServiceDefinition
+from proconsul.domain.catalog.types import NodeService, ServiceConnect
 
 PORTS = (21000, 21001)
 

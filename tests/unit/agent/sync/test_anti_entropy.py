@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync import anti_entropy, changes, delivery
 from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError, NoLeaderError, NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
+from tests.support.services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
 
 def _service(name: str, **fields: object) -> c.NodeService:

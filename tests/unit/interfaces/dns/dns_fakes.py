@@ -10,22 +10,22 @@ from typing import Any
 
 import dnslib
 from msgspec.structs import replace
-from scheduling import use_clock
 
-from proconsul.agent.cache import CacheMeta
-from proconsul.agent.cache_types import CacheType
-from proconsul.domain import catalog as c
-from proconsul.domain.prepared_query import (
+from proconsul.domain.catalog import types as c
+from proconsul.domain.queries.types import (
     IndexedPreparedQueries,
     PreparedQuery,
     PreparedQueryExecuteResponse,
 )
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.reads.agent_cache.cache import CacheMeta
+from proconsul.reads.agent_cache.types import CacheType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from tests.support.scheduling import use_clock
 
 
 def instance(

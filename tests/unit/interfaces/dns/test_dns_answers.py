@@ -8,12 +8,11 @@ from typing import Any
 
 import dnslib
 import pytest
-from dns_fakes import DnsHarness, FakeAgent, fleet, instance
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CheckServiceNode, IndexedNodes
+from proconsul.domain.catalog.types import CheckServiceNode, IndexedNodes
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError
-from proconsul.domain.prepared_query import InAnyOrder
+from proconsul.domain.queries.types import InAnyOrder
 from proconsul.interfaces.dns import answer_cache, parents, preparation, resolver
 from proconsul.interfaces.dns.instances import InstanceRecords, Shape, instances_of, rfc1464
 from proconsul.interfaces.dns.reverse import reverse_address
@@ -21,6 +20,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.util.steps import Steps
 from proconsul.wire import dns
+from tests.unit.interfaces.dns.dns_fakes import DnsHarness, FakeAgent, fleet, instance
 
 NOERROR, SERVFAIL, NXDOMAIN, REFUSED = 0, 2, 3, 5
 
@@ -352,7 +352,7 @@ def test_ttls() -> None:
 
 
 def test_weights_and_addresses_of_srv_records() -> None:
-    from proconsul.domain.catalog import Weights
+    from proconsul.domain.catalog.types import Weights
 
     rows = [
         instance("a", "10.0.0.1", weights=Weights(5, 2)),
@@ -580,7 +580,7 @@ def test_reverse_addresses() -> None:
 def test_far_away_instances_are_shown_by_their_wan_address() -> None:
     from msgspec.structs import replace
 
-    from proconsul.domain.catalog import ServiceAddress
+    from proconsul.domain.catalog.types import ServiceAddress
 
     row = instance("a", "10.0.0.1", own="10.9.9.9")
     row = replace(

@@ -6,12 +6,12 @@ import asyncio
 
 import dnslib
 import pytest
-from dns_fakes import DnsHarness, FakeAgent, instance
 
 from proconsul.interfaces.dns import resolver
 from proconsul.interfaces.dns.reply import DnsReply, trim
 from proconsul.util.errors import WireError
 from proconsul.wire import dns
+from tests.unit.interfaces.dns.dns_fakes import DnsHarness, FakeAgent, instance
 
 META = {f"k{number}": "v" for number in range(1024)}
 

@@ -6,13 +6,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from dns_fakes import DnsHarness, FakeAgent, instance
 from dnslib import RCODE
 
-from proconsul.domain.catalog import IndexedCheckServiceNodes
-from proconsul.domain.nearest import Neighbor
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.catalog.types import IndexedCheckServiceNodes
 from proconsul.interfaces.dns import failover
 from proconsul.util.errors import ProconsulError
+from tests.unit.interfaces.dns.dns_fakes import DnsHarness, FakeAgent, instance
 
 
 class Federated(FakeAgent):

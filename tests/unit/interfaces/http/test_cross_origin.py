@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from http_asking import ask, make
+
+from tests.support.http_asking import ask, make
 
 EVIL = "https://evil.example"
 

@@ -7,9 +7,9 @@ import json
 from typing import Any
 
 import pytest
-from http_asking import ask, make, put
 
 from proconsul.rpc import methods
+from tests.support.http_asking import ask, make, put
 
 CHECK_DEFINITION_1_20 = {
     "HTTP": "", "Header": None, "Method": "", "Body": "", "TLSServerName": "",

@@ -7,8 +7,6 @@ import json
 from typing import Any
 
 import pytest
-from http_asking import ask, get, make, put
-from http_fake_agent import FakeAgent
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -18,6 +16,8 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.wire.gotime import encode_time
+from tests.support.http_asking import ask, get, make, put
+from tests.support.http_fake_agent import FakeAgent
 
 TOKEN = t.ACLToken(
     accessor_id="a", secret_id="s", description="<d>", policies=[t.ACLLink("p", "n")],

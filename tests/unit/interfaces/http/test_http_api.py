@@ -10,19 +10,19 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 import pytest
-from http_asking import ask, get, make, put
-from http_fake_agent import META, FakeAgent, dc1_state, web_instance
 
-from proconsul.domain import catalog as c
-from proconsul.domain import federation as f
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, DomainError
-from proconsul.domain.kv import DirEntry
+from proconsul.domain.federation import states as f
+from proconsul.domain.kv.types import DirEntry
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import Request
 from proconsul.rpc import methods
 from proconsul.rpc.table import Cost, Method
 from proconsul.runtime.clients import ANONYMOUS, BUSY, BusyError, client
 from proconsul.runtime.scheduler import budget_s
+from tests.support.http_asking import ask, get, make, put
+from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instance
 
 
 @pytest.mark.parametrize(

@@ -10,17 +10,17 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
-from http_asking import ask, get, make, put
-from http_fake_agent import FakeAgent
 from hypothesis import given
 from hypothesis import strategies as st
-from line_counts import Lines
 
-from proconsul.agent.cache_types import CacheType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.query import unescape
 from proconsul.interfaces.http.routes import routes
+from proconsul.reads.agent_cache.types import CacheType
 from proconsul.runtime.clients import ANONYMOUS, client
+from tests.support.http_asking import ask, get, make, put
+from tests.support.http_fake_agent import FakeAgent
+from tests.support.line_counts import Lines
 
 ITEMS = 12_000
 LINES_MAX = ITEMS

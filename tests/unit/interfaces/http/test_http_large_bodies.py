@@ -7,8 +7,6 @@ import threading
 import tracemalloc
 
 import pytest
-from http_asking import ask, make
-from http_fake_agent import FakeAgent
 
 from proconsul.domain.acl.authorizer import NOBODY, Authorizer
 from proconsul.domain.errors import AclNotFoundError
@@ -16,6 +14,8 @@ from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, UNPRIVILEGED_BYTES_MAX, HttpApi
 from proconsul.net.http import Request
 from proconsul.rpc import methods
+from tests.support.http_asking import ask, make
+from tests.support.http_fake_agent import FakeAgent
 
 MEMORY_BYTES_MAX = 48 << 20
 

@@ -8,15 +8,15 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from http_asking import get, make
-from http_fake_agent import FakeAgent
 
 from proconsul.diagnostics.inventory.service_list import Listing
 from proconsul.diagnostics.inventory.service_rows import ServiceRow
-from proconsul.domain import catalog as c
-from proconsul.domain import gateways
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.catalog import types as c
+from proconsul.domain.mesh import gateways
 from proconsul.rpc import methods
+from tests.support.http_asking import get, make
+from tests.support.http_fake_agent import FakeAgent
 
 CHECKS = [c.HealthCheck(check_id=str(number), status=c.PASSING) for number in range(1000)]
 PAIRS = {str(number): "" for number in range(1024)}

@@ -10,32 +10,32 @@ from typing import Any
 
 import msgspec
 import pytest
-from http_asking import ask, make
-from http_fake_agent import META, FakeAgent, dc1_state, web_instance
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
-from proconsul.domain import coordinate as co
-from proconsul.domain import federation as f
-from proconsul.domain import gateways as g
-from proconsul.domain import intention as ixn
-from proconsul.domain import prepared_query as q
-from proconsul.domain import session as s
-from proconsul.domain import txn as x
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.config_entries import kinds as e
-from proconsul.domain.config_entries.messages import IndexedConfigEntries
+from proconsul.domain.catalog import coordinate as co
+from proconsul.domain.catalog import types as c
+from proconsul.domain.federation import states as f
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.kv import DirEntry
+from proconsul.domain.kv import session as s
+from proconsul.domain.kv import txn as x
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.mesh import gateways as g
+from proconsul.domain.mesh.config_entries import kinds as e
+from proconsul.domain.mesh.config_entries.messages import IndexedConfigEntries
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.queries import types as q
 from proconsul.interfaces.http import compression
 from proconsul.interfaces.http.compression import Compressor
 from proconsul.interfaces.http.json_body import Row, Rows, encode_json
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime import encoder
+from tests.support.http_asking import ask, make
+from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instance
 
 COUNT = 300
 

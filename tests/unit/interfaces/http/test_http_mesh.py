@@ -10,22 +10,22 @@ import json
 from typing import Any
 
 import pytest
-from http_asking import ask, get, make, put
-from http_fake_agent import META, FakeAgent
 
-from proconsul.domain import intention as ixn
-from proconsul.domain.catalog import ServiceName
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
-from proconsul.domain.discovery_chain.types import (
+from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
+from proconsul.domain.mesh.discovery_chain.types import (
     CompiledDiscoveryChain,
     DiscoveryChainResponse,
     DiscoveryGraphNode,
     DiscoveryResolver,
 )
-from proconsul.domain.errors import DomainError
-from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
+from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
+from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc import methods
+from tests.support.http_asking import ask, get, make, put
+from tests.support.http_fake_agent import META, FakeAgent
 
 IXN = "/v1/connect/intentions"
 ENTRY = from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"}).normalize()

@@ -9,16 +9,15 @@ from ipaddress import IPv4Network
 from typing import Any
 
 import pytest
-from http_fake_agent import FakeAgent
 
-from proconsul.domain import autopilot as ap
-from proconsul.domain import catalog as c
-from proconsul.domain import operator as op
-from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY
 from proconsul.domain.base import raw_bytes
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.domain.kv import session as s
+from proconsul.domain.operator import autopilot as ap
+from proconsul.domain.operator import types as op
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
@@ -26,6 +25,7 @@ from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.wire.gotime import encode_time
+from tests.support.http_fake_agent import FakeAgent
 
 
 class _Agent(FakeAgent):

@@ -9,21 +9,21 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from http_asking import ask, get, make, put
-from http_fake_agent import FakeAgent
 
 from proconsul.agent.events import FiredEvent, UserEvents, decode_event, encode_event
-from proconsul.domain import operator as ops
-from proconsul.domain import txn
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.domain.kv import DirEntry
+from proconsul.domain.kv import txn
+from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.operator import types as ops
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.telemetry import logs
+from tests.support.http_asking import ask, get, make, put
+from tests.support.http_fake_agent import FakeAgent
 
 IDS = ["b54fe110-7af5-cafc-d1fb-afc8ba432b1c", "4a1b9ff6-7d4e-4f0e-9be0-22b1b0d1ffff"]
 

@@ -7,11 +7,11 @@ import json
 from urllib.parse import quote
 
 import pytest
-from http_asking import ask, get, make, put
 
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
+from tests.support.http_asking import ask, get, make, put
 
 
 def test_catalog_register() -> None:

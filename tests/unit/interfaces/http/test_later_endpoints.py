@@ -7,21 +7,21 @@ import json
 from typing import Any
 
 import pytest
-from http_asking import ask, get, make, put
-from http_fake_agent import META, FakeAgent
 
 from proconsul import CONSUL_VERSION
-from proconsul.domain import autopilot as ap
-from proconsul.domain import intention as ixn
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.config_entries.messages import ConfigEntryDeleteResponse
 from proconsul.domain.golang.parse import GoDecodeError
-from proconsul.domain.operator import ServiceUsage, TransferLeaderResponse, Usage
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryDeleteResponse
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.operator import autopilot as ap
+from proconsul.domain.operator.types import ServiceUsage, TransferLeaderResponse, Usage
 from proconsul.interfaces.http.acl.bodies import read_token
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.util.errors import RemoteError
+from tests.support.http_asking import ask, get, make, put
+from tests.support.http_fake_agent import META, FakeAgent
 
 NEVER = "0001-01-01T00:00:00Z"
 EXACT = "/v1/connect/intentions/exact?source=a&destination=b"

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from http_asking import make, put
+
+from tests.support.http_asking import make, put
 
 LATER = {
     "Name": "web", "Partition": "default", "SocketPath": "", "Locality": {"Region": "eu"},

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-from http_asking import ask, get, make
+
+from tests.support.http_asking import ask, get, make
 
 FIELDS = {
     "ValueType": "type=1 unit=2",

@@ -7,27 +7,27 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from endpoint_support import registration
-from http_in_memory import HttpInMemory
 
 from proconsul.domain.acl.requests import ACLPolicyBatchSetRequest, ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
-from proconsul.domain.catalog import (
+from proconsul.domain.catalog.coordinate import Coordinate, CoordinateUpdateRequest
+from proconsul.domain.catalog.types import (
     CRITICAL,
     PASSING,
     DeregisterRequest,
     HealthCheck,
     NodeService,
 )
-from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
-from proconsul.domain.kv import KeyRequest
-from proconsul.domain.messages import MessageType
+from proconsul.domain.kv.types import KeyRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.interfaces.http.response_cache import ENTRY_FRACTION, REQUEST_BYTES_MAX
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import collecting
 from proconsul.rpc.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
 from proconsul.telemetry.recording import record_metrics
+from tests.support.endpoint_support import registration
+from tests.support.http_in_memory import HttpInMemory
 
 POLICY = "5a000000-0000-0000-0000-000000000001"
 

@@ -6,12 +6,12 @@ import json
 import re
 
 import pytest
-from http_asking import get, make
-from http_fake_agent import META
 
-from proconsul.domain import catalog as c
-from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
+from proconsul.domain.catalog import types as c
+from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
+from tests.support.http_asking import get, make
+from tests.support.http_fake_agent import META
 
 NODE = c.Node(node="a", address="10.0.0.1", tagged_addresses={"wan": "192.0.2.1"})
 WEB = c.NodeService(

@@ -8,17 +8,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import http_world
 import pytest
 from h2.errors import ErrorCodes
-from http2_client import Fields, Http2Client, http2_connection
-from http_world import World
 
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response
 from proconsul.net.http.streams import STREAM_COST_BYTES, StreamSession
 from proconsul.net.http.tls_listener import ALPN
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
+from tests.support.http2_client import Fields, Http2Client, http2_connection
+from tests.unit.net.http import http_world
+from tests.unit.net.http.http_world import World
 
 Serve = Callable[..., None]
 

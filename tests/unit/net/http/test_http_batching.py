@@ -7,13 +7,13 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from http_world import World, serve
-from scheduling import use_clock
 
 from proconsul.net.http import HttpServer, batching
 from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
+from tests.support.scheduling import use_clock
+from tests.unit.net.http.http_world import World, serve
 
 WAIT = b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"
 

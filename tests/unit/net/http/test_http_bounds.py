@@ -9,13 +9,13 @@ from unittest.mock import Mock
 
 import pytest
 import uvloop
-from http_world import World, response, serve
-from scheduling import one_step_at_a_time, use_clock
 
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import LARGE_READ_S, HttpConnection
 from proconsul.runtime.scheduler import SLICE_S
 from proconsul.testing.waiting import until
+from tests.support.scheduling import one_step_at_a_time, use_clock
+from tests.unit.net.http.http_world import World, response, serve
 
 GET = b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n"
 

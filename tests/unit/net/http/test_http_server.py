@@ -13,12 +13,12 @@ from unittest.mock import Mock
 
 import pytest
 import uvloop
-from http_world import World, response, serve
 
 from proconsul.net.http import HttpServer, Response
 from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
+from tests.unit.net.http.http_world import World, response, serve
 
 _OK = b"HTTP/1.1 200 OK\r\n"
 

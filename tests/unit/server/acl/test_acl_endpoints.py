@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_in_memory import NOW_NS, AclInMemory
 
 from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.domain.acl import requests as r
@@ -15,7 +14,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer, authorizer
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.parsing import parse_rules
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
@@ -23,6 +22,7 @@ from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
 from proconsul.util.errors import ProconsulError
+from tests.support.acl_in_memory import NOW_NS, AclInMemory
 
 WRITER = authorizer([parse_rules('acl = "write"')], default_allow=False)
 READER = authorizer([parse_rules('acl = "read"')], default_allow=False)

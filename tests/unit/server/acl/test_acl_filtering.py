@@ -5,16 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, may, registration
 from msgspec.structs import replace
 
 from proconsul.acl.settings import AclSettings
-from proconsul.domain import catalog as c
-from proconsul.domain import kv
 from proconsul.domain import options as o
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
+from tests.support.endpoint_support import ServerInMemory, may, registration
 
 NODE = 'node "ok-node" { policy = "write" }'
 WEB = 'service "web" { policy = "write" }'

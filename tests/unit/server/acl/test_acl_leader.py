@@ -7,17 +7,17 @@ import uuid
 from typing import Any
 
 import pytest
-from acl_in_memory import NOW_NS, AclInMemory
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import raw_bytes
-from proconsul.domain.messages import MessageType
+from proconsul.domain.log.messages import MessageType
 from proconsul.server.acl import leader as acl_leader
 from proconsul.state.table import POLICIES, TOKENS
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.gotime import encode_time
+from tests.support.acl_in_memory import NOW_NS, AclInMemory
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 

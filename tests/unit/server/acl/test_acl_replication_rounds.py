@@ -6,7 +6,6 @@ import asyncio
 import logging
 from typing import Any
 
-from acl_in_memory import AclInMemory
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -14,19 +13,20 @@ from msgspec.structs import replace
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.messages import MessageType
-from proconsul.federation.replicator import (
+from proconsul.domain.log.messages import MessageType
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
+from proconsul.server.acl import replication as acl
+from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles
+from proconsul.server.replication.replicator import (
     RateLimits,
     ReplicationSource,
     ReplicationStatus,
     RoundProgress,
 )
-from proconsul.rpc import methods
-from proconsul.rpc.table import Method
-from proconsul.server.acl import replication as acl
-from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.steps import run_to_completion
+from tests.support.acl_in_memory import AclInMemory
 
 _hashes = st.binary(min_size=1, max_size=2)
 _rows = st.dictionaries(st.sampled_from("abcdef"), _hashes)

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from views_in_memory import ID, Client, scenario
-
-from proconsul.domain import catalog as c
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog import types as c
+from proconsul.domain.log.messages import MessageType
+from tests.support.views_in_memory import ID, Client, scenario
 
 
 async def is_filtered(http: Any, path: str, token: str = "app") -> bool:

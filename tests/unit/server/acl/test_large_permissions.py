@@ -11,8 +11,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from call_counts import Calls
-from endpoint_support import may
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
@@ -20,10 +18,12 @@ from proconsul.acl.settings import AclSettings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.names import Scope
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
+from tests.support.call_counts import Calls
+from tests.support.endpoint_support import may
 
 LINKS = [t.ACLLink(str(uuid.UUID(int=1000 + number))) for number in range(1000)]
 

@@ -7,8 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from issuer_support import Issuer, serving_issuer
-from promotion_support import Federation, federation, on_a_loop
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -18,6 +16,8 @@ from proconsul.net.http import json_client
 from proconsul.rpc import methods
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.issuer_support import Issuer, serving_issuer
+from tests.support.promotion_support import Federation, federation, on_a_loop
 
 ISSUER = Issuer()
 HOUR_NS = 3600 * 10**9

@@ -6,15 +6,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from acl_in_memory import NOW_NS, AclInMemory
-from endpoint_support import may
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL
-from proconsul.domain.federation import raw_time
-from proconsul.domain.messages import MessageType
+from proconsul.domain.federation.states import raw_time
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc.table import Call
 from proconsul.server.acl.checks import rows_of_token
 from proconsul.server.acl.legacy import Legacy
@@ -22,6 +20,8 @@ from proconsul.server.acl.replication import difference
 from proconsul.server.acl.tokens import Tokens
 from proconsul.state.table import TOKENS
 from proconsul.util.steps import Steps, run_to_completion
+from tests.support.acl_in_memory import NOW_NS, AclInMemory
+from tests.support.endpoint_support import may
 
 IDS = [f"5a000000-0000-0000-0000-{number:012}" for number in range(2000)]
 NOBODY = Call(may(""), None)

@@ -15,7 +15,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.base import raw_bytes
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.rpc.table import Method
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm

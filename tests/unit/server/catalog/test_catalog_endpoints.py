@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, filled, only_ok, registration
 
-from proconsul.domain import catalog as c
-from proconsul.domain import federation as f
-from proconsul.domain import kv
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import states as f
+from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory, filled, only_ok, registration
 
 SETTINGS = {"a": [[1, 2, 3]] * 1024}
 

@@ -6,15 +6,15 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from endpoint_support import ServerInMemory, only_ok, registration
 
-from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
+from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.server.catalog import coordinates
 from proconsul.server.reads import RequestError
+from tests.support.endpoint_support import ServerInMemory, only_ok, registration
 
 
 def test_coordinates_are_gathered_and_written_in_batches(

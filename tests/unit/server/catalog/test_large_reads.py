@@ -6,15 +6,14 @@ import asyncio
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory
 
-from proconsul.domain import kv
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
-from proconsul.domain.catalog import HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnReadResponse
+from proconsul.domain.catalog.types import HealthCheck, NodeService, RegisterRequest
+from proconsul.domain.kv import types as kv
+from proconsul.domain.kv.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnReadResponse
+from proconsul.domain.kv.types import DirEntry
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
@@ -22,6 +21,7 @@ from proconsul.state import kv as state_kv
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.transaction import Transaction
+from tests.support.endpoint_support import ServerInMemory
 
 KEYS, NODES = 20_000, 4_000
 EVERYBODY, NOBODY = AllowAll(), Authorizer(NO_RULES, default_allow=False)

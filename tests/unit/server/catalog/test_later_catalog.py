@@ -6,10 +6,10 @@ import asyncio
 import json
 
 import msgspec
-from http_in_memory import HttpInMemory
 
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.rpc import methods
+from tests.support.http_in_memory import HttpInMemory
 
 NODE = {"Node": "n", "Address": "10.0.0.1"}
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from endpoint_support import ServerInMemory, registration
 
-from proconsul.domain import catalog as c
-from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog import coordinate as co
+from proconsul.domain.catalog import types as c
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.server.catalog.coordinates import COORDINATE_BATCH, COORDINATE_BATCHES_MAX
 from proconsul.server.reads import RequestError
+from tests.support.endpoint_support import ServerInMemory, registration
 
 
 def far(node: str, seconds: float, segment: str = "") -> co.NodeCoordinate:

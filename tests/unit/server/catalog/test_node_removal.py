@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from endpoint_support import ServerInMemory, registration
-
-from proconsul.domain import catalog as c
-from proconsul.domain.messages import MessageType, encode_command
-from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest, TxnServiceOp
+from proconsul.domain.catalog import types as c
+from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest, TxnServiceOp
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.rpc import methods
+from tests.support.endpoint_support import ServerInMemory, registration
 
 NODE = c.DeregisterRequest(node="ok-node")
 

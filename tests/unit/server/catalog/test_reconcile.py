@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from typing import Any
 
 import msgspec
-from server_support import server_config
 
 from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.tags import client_tags
-from proconsul.domain import catalog as c
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.catalog import types as c
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
 from proconsul.server.tags import server_tags
 from proconsul.state.fsm import Fsm
+from tests.support.server_support import server_config
 
 CONFIG = server_config("s1", bootstrap_expect=3)
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from why_support import TwoDatacenters
-
-from proconsul.domain import catalog as c
+from proconsul.domain.catalog import types as c
 from proconsul.rpc.overviews import topology
+from tests.support.why_support import TwoDatacenters
 
 
 def test_a_transparent_proxy_calls_all_services_of_the_mesh_that_intentions_allow() -> None:

@@ -6,20 +6,21 @@ import asyncio
 from typing import Any
 
 import pytest
-from endpoint_support import Only, ServerInMemory, may, registration
 
-from proconsul.domain import catalog as c
-from proconsul.domain import kv, txn
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.identities import service_policy
 from proconsul.domain.acl.types import ACLServiceIdentity
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.messages import MessageType
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
+from tests.support.endpoint_support import Only, ServerInMemory, may, registration
 
 WEB = 'service "web" { policy = "write" }'
 SEES_NODES = 'node_prefix "" { policy = "read" }'

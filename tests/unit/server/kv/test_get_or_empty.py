@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from endpoint_support import ServerInMemory, may
-
-from proconsul.domain.kv import DirEntry
-from proconsul.domain.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnRequest
+from proconsul.domain.kv.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnRequest
+from proconsul.domain.kv.types import DirEntry
 from proconsul.rpc import methods
+from tests.support.endpoint_support import ServerInMemory, may
 
 
 def op(verb: str, key: str) -> TxnOp:

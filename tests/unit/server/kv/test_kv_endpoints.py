@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, only_ok
 
-from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
+from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
 def test_keys() -> None:

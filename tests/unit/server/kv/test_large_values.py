@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from endpoint_support import ServerInMemory
-
 from proconsul.server.context import LARGE_WRITE_BYTES, LARGE_WRITES_MAX
+from tests.support.endpoint_support import ServerInMemory
 
 
 def test_only_a_few_large_writes_are_in_flight() -> None:

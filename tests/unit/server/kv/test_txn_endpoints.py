@@ -7,18 +7,19 @@ from typing import Any
 
 import msgspec
 import pytest
-from endpoint_support import ServerInMemory, only_ok
 from msgspec import Raw
 
-from proconsul.domain import catalog as c
-from proconsul.domain import kv, txn
-from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
-from proconsul.domain.messages import MessageType
+from proconsul.domain.catalog import types as c
+from proconsul.domain.kv import session as s
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
 from proconsul.testing.trees import in_words_of_1_8
+from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
 def apply(server: ServerInMemory, *parts: txn.TxnOp, may: Authorizer | None = None) -> Any:

@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
-from server_support import running, server_config
 
+from proconsul.app.server import Server as ProconsulServer
 from proconsul.domain.base import encode
-from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.raft.core.types import NotLeader
@@ -23,12 +23,12 @@ from proconsul.server import gossip
 from proconsul.server.config import ServerConfig
 from proconsul.server.operator import admission, autopilot
 from proconsul.server.operator.autopilot import Autopilot
-from proconsul.server.server import Server as ProconsulServer
 from proconsul.server.tags import server_tags
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.server_support import running, server_config
 
 SECOND = 1_000_000_000
 

@@ -7,18 +7,18 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, only_ok
 
-from proconsul.domain import operator as ops
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.operator import types as ops
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import DialStage, HopError
-from proconsul.rpc.outcome import may_repeat
+from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.reads import RequestError
+from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
 class Keys:

@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, only_ok, registration
 
-from proconsul.domain import catalog as c
-from proconsul.domain import operator as op
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import NOBODY
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.operator import types as op
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.table import Method
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory, only_ok, registration
 
 
 def test_peers_are_removed_by_address_or_id() -> None:

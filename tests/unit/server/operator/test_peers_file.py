@@ -10,15 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from server_support import running, server_config
 
-from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
-from proconsul.domain.messages import MessageType, encode_command
+from proconsul.app.server import Server
+from proconsul.domain.kv.types import KV_SET, DirEntry, KVSRequest
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.raft.core.types import HardState, RaftOutput
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.server.operator import peers_file
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
@@ -30,6 +29,7 @@ from proconsul.wire.raft import (
     Suffrage,
     encode_configuration,
 )
+from tests.support.server_support import running, server_config
 
 THREE = Configuration(
     tuple(RaftPeer(Suffrage.VOTER, f"id{i}", f"10.0.0.{i}:8300") for i in (1, 2, 3))

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from server_support import server_config
 
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import SERVERS_MAX
-from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.tags import server_tags
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.server_support import server_config
 
 
 def _member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -> Member:

@@ -9,21 +9,21 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from server_support import running, server_config
 
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.opaque import to_delete
-from proconsul.domain.messages import MessageType
-from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.app.server import Server
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.opaque import to_delete
+from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
+from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.raft.core.membership import voters
 from proconsul.rpc import methods
-from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.operator import admission, autopilot
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.server_support import running, server_config
 
 
 @asynccontextmanager

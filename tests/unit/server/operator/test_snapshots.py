@@ -12,10 +12,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from server_support import running, server_config
 from typing_extensions import override
 
-from proconsul.domain import kv
+from proconsul.app.server import Server
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import (
     DomainError,
@@ -23,8 +22,9 @@ from proconsul.domain.errors import (
     NoPathToDatacenterError,
     PermissionDeniedError,
 )
-from proconsul.domain.messages import MessageType
-from proconsul.domain.operator import SnapshotOp, SnapshotRequest
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.raft.node import RestoreUndecided
 from proconsul.raft.snapshot_archive import ArchiveError
 from proconsul.raft.snapshots import SnapshotError
@@ -32,10 +32,10 @@ from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.server.operator import snapshots
 from proconsul.server.operator.snapshots import Snapshots
-from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.server_support import running, server_config
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 S2 = Destination("dc2", "s2", ("10.0.0.2", 8300))

@@ -6,24 +6,24 @@ import asyncio
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, may, only_ok
 from msgspec.structs import replace
 
-from proconsul.domain import catalog as c
-from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
-from proconsul.domain import prepared_query as q
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.types import REDACTED
+from proconsul.domain.catalog import coordinate as co
+from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.messages import MessageType
-from proconsul.domain.session import Session, SessionRequest
+from proconsul.domain.kv.session import Session, SessionRequest
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.queries.endpoints import PreparedQueryEndpoints, prepared_queries
 from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory, may, only_ok
 
 TEMPLATE = q.QueryTemplateOptions(type=q.NAME_PREFIX_MATCH)
 
@@ -139,7 +139,7 @@ def test_instances_near_a_node_come_first(server: QueryServerInMemory) -> None:
         coord = co.Coordinate([place], 0.1, 0.0, 0.001)
         row = co.NodeCoordinate(node=f"ok-{number}", coord=coord)
         server.index += 1
-        from proconsul.domain.messages import encode_command
+        from proconsul.domain.log.messages import encode_command
 
         data = encode_command(MessageType.COORDINATE_BATCH_UPDATE, [row])
         server.fsm.apply(server.index, data)

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from replication_support import MASTER, RULES, Pair, federated, in_virtual_time
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.federation import FederationState
-from proconsul.federation.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
+from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
-from proconsul.server.primary.fingerprint import ROW_ID
+from proconsul.server.replication.fingerprint import ROW_ID
+from proconsul.server.replication.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
 from proconsul.util.errors import ProconsulError
+from tests.support.replication_support import MASTER, RULES, Pair, federated, in_virtual_time
 
 NO_ACLS = {"acl": {"enabled": False}}
 SETUPS = {

@@ -19,7 +19,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.domain.scheduled_snapshots import S3Settings, SnapshotSchedule
+from proconsul.domain.operator.scheduled_snapshots import S3Settings, SnapshotSchedule
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.server.scheduled_snapshots import stores
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job

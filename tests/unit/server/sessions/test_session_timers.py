@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from server_support import running, server_config
 
-from proconsul.domain import kv
-from proconsul.domain import session as s
-from proconsul.domain.messages import MessageType
+from proconsul.app.server import Server
+from proconsul.domain.kv import session as s
+from proconsul.domain.kv import types as kv
+from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
-from proconsul.server.server import Server
 from proconsul.server.sessions import timers as session_timers
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.state import sessions as sessions_state
@@ -22,6 +21,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.server_support import running, server_config
 
 
 class _Log:

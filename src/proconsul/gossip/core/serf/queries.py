@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
-from proconsul.domain.regexp import RegexpError, compile_regexp
+from proconsul.domain.golang.regexp import RegexpError, compile_regexp
 from proconsul.gossip.core.serf.config import SerfError
 from proconsul.gossip.core.serf.events import QueryDone, QueryEvent, QueryReply
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing

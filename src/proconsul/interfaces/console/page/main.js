@@ -1,4 +1,4 @@
-/** The frame around all screens, and the start of the console. docs/console.md explains how the parts fit. */
+/** The frame around all screens, and the start of the console. docs/how-to/console.md explains how the parts fit. */
 
 import { keepDrawing, patch, redraw } from "./lib/draw.js";
 import { html } from "./lib/html.js";

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.requests import ACLBootstrapRequest
+from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.golang.parse import GoDecodeError, parse_as, parse_json, type_mismatch
-from proconsul.domain.json_decode import decode_struct
 from proconsul.util.errors import WireError
 from proconsul.util.goquote import go_quote
 from proconsul.util.unsupported import TOKEN_NAMES

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import ACL_DISABLED, ACL_NOT_FOUND
 from proconsul.domain.golang.parse import GoDecodeError
-from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi

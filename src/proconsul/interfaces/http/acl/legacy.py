@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
+from proconsul.domain.api.json_decode import decode_json
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED
 from proconsul.domain.golang.parse import parse_fields
-from proconsul.domain.json_decode import decode_json
-from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl.endpoints import call_acl
 from proconsul.interfaces.http.api import HttpApi

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.json_decode import decode_json
-from proconsul.domain.json_view import json_view
+from proconsul.domain.api.json_decode import decode_json
+from proconsul.domain.codec.json_view import json_view
 from proconsul.interfaces.http.acl.endpoints import (
     call_acl,
     decoded,

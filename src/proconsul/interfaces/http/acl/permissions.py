@@ -1,4 +1,4 @@
-"""`/v1/internal/acl/rights`, which Consul does not have. docs/all-datacenters.md describes it."""
+"""`/v1/internal/acl/rights`, which Consul does not have. docs/reference/all-datacenters.md describes it."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.effective import effective_permissions
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
+from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import (
     AclNotFoundError,
     DomainError,
     PermissionDeniedError,
     is_permission_denied,
 )
-from proconsul.domain.validate import is_uuid
 from proconsul.interfaces.http.acl.endpoints import refused
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError

@@ -6,9 +6,9 @@ from functools import partial
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.templates import TEMPLATES, find_template, render_template
+from proconsul.domain.api.json_decode import decode_json
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
-from proconsul.domain.json_decode import decode_json
-from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl.endpoints import decoded, refused
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.query import ApiRequest

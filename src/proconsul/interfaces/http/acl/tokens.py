@@ -16,10 +16,10 @@ from proconsul.domain.acl.enforce import (
     authorize_all,
 )
 from proconsul.domain.acl.identities import is_of_service
+from proconsul.domain.api.json_decode import decode_struct
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.parse import GoDecodeError, parse_as
-from proconsul.domain.json_decode import decode_struct
-from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.acl.endpoints import (
     acl_write_options,

@@ -1,4 +1,4 @@
-"""Reports about all datacenters, which Consul does not have. docs/all-datacenters.md describes them.
+"""Reports about all datacenters, which Consul lacks. docs/reference/all-datacenters.md describes them.
 
 `routes` loads this module with the first request, since most agents never need it.
 """

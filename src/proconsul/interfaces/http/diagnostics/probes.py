@@ -1,4 +1,4 @@
-"""The matrix, the history, the path test and the overview of servers (docs/federation-api.md)."""
+"""The matrix, the history, the path test and the overview of servers (docs/reference/federation-api.md)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/matrix[?index=][&wait=]"""
     wait_ns, seen_index = wait_options(req)
     token = await _operator_token(api, req)
-    await load("proconsul.diagnostics.probes.viewers")
+    await load("proconsul.federation.status.overview.viewers")
     with api.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, req)  # it may have lost its permissions during the wait
@@ -35,7 +35,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
 async def servers(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/servers[?dc=]"""
     token = await _operator_token(api, req)
-    await load("proconsul.diagnostics.probes.viewers")
+    await load("proconsul.federation.status.overview.viewers")
     with api.viewers.of(token) as viewer:
         return api.json(req, await viewer.servers.get(_name(req, "dc") or api.config.datacenter))
 
@@ -43,7 +43,7 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
 async def history(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/history"""
     token = await _operator_token(api, req)
-    await load("proconsul.diagnostics.probes.viewers")
+    await load("proconsul.federation.status.overview.viewers")
     with api.viewers.of(token) as viewer:
         found = await viewer.timeline
     tree = {"Now": found.now, "Datacenters": Rows(found.datacenters), "Events": Rows(found.events)}
@@ -55,7 +55,7 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
     await load("proconsul.diagnostics.paths.runner")
     from proconsul.diagnostics.paths.ends import End
     from proconsul.diagnostics.paths.runner import PathTest
-    from proconsul.diagnostics.probes.client import ProbeClient
+    from proconsul.federation.status.overview.client import ProbeClient
 
     try:
         source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))

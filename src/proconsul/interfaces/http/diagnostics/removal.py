@@ -6,7 +6,7 @@ from msgspec import to_builtins
 
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.references import references_to
-from proconsul.domain.removal import RemovalRequest
+from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.query import ApiRequest

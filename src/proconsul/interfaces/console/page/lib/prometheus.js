@@ -2,7 +2,7 @@
  * Asks Prometheus what the callers' Envoys have counted, through the agent's metrics proxy.
  *
  * Envoy counts responses for the target that was asked for. If that target can fail over, Envoy counts them again
- * by zone, and the agent makes each failover target a zone (envoy/upstreams.py).
+ * by zone, and the agent makes each failover target a zone (mesh/envoy/upstreams.py).
  */
 
 import { poll } from "./live.js";

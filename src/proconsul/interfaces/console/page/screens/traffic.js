@@ -29,7 +29,7 @@ const PERIODS = [
   ["5m", "5 min"],
   ["1h", "1 hour"],
 ];
-const GUIDE = "The guide “See the traffic between services” (`docs/traffic.md`) has all steps.";
+const GUIDE = "The guide “See the traffic between services” (`docs/how-to/traffic.md`) has all steps.";
 
 /** @type {{inputs: unknown[], calls: Call[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
 let latest;

@@ -1,1 +1,0 @@
-"""Certificates of this machine, and who may connect to its services."""

@@ -1,0 +1,412 @@
+"""A Consul server: gossip, Raft, RPC and the federation, composed and supervised.
+
+`Server` connects the parts, and starts and stops them. The subsystems answer its calls and run the routines
+of the leader. They get a `ServerContext`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from proconsul.app.subsystems import subsystems
+from proconsul.cluster.router import Router
+from proconsul.cluster.server_members import server_of
+from proconsul.cluster.versions import may_vote
+from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.federation.primary.removal.enforcement import keep_out
+from proconsul.federation.status.port import FederationPort
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
+from proconsul.gossip.pool import PoolEvent
+from proconsul.net.tls_config import TlsContexts
+from proconsul.raft.node import NodeConfig, RaftNode
+from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
+from proconsul.raft.store import LmdbStore, MemoryStore
+from proconsul.raft.transport import Transport as RaftTransport
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.conditional import ConditionalReads
+from proconsul.rpc.dialer import Destination, Purpose
+from proconsul.rpc.forward import ForwardConfig, Forwarder
+from proconsul.rpc.table import EndpointTable, Method, RequestT, ResponseT
+from proconsul.runtime.loops import LoopThread
+from proconsul.runtime.scheduler import start_steps
+from proconsul.runtime.scope import TaskScope
+from proconsul.server import departure
+from proconsul.server.acl.source import resolver, store_source
+from proconsul.server.bootstrap import Bootstrapper, bootstrap_alone
+from proconsul.server.config import ServerConfig
+from proconsul.server.context import ServerContext
+from proconsul.server.fsm import RaftFsm
+from proconsul.server.leader import LeaderRoutines, ServerLeadership
+from proconsul.server.network import ServerNetwork
+from proconsul.server.operator import peers_file
+from proconsul.server.operator.admission import QuorumGuard
+from proconsul.server.operator.snapshots import Snapshots
+from proconsul.server.operator.status import RaftViews
+from proconsul.server.port import ServerPort
+from proconsul.server.readiness import Readiness
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
+from proconsul.server.streaming.publisher import EventPublisher
+from proconsul.server.takeover import Takeover, pending_digest, raft_directory
+from proconsul.server.usage_metrics import measure_usage
+from proconsul.telemetry.metrics import Metrics
+from proconsul.telemetry.timing import Saturation
+from proconsul.util.address import host_port
+from proconsul.util.errors import ConfigError, ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.audit.calls import RpcAudit
+    from proconsul.net.stream import PushStream
+
+log = logging.getLogger("proconsul.server")
+
+MEASURE_S = 5.0
+_LEADER_GAUGES = (
+    "consul.autopilot",
+    "consul.leader",
+    "consul.federation.replication",
+    "consul.session_ttl",
+)
+"""These are dropped when leadership changes, because old values would mislead alerts."""
+
+
+class Server:
+    """Call `start` first, later `leave` if the server is to leave the cluster, and `aclose` at the end."""
+
+    def __init__(
+        self,
+        config: ServerConfig,
+        metrics: Metrics,
+        on_member_event: Callable[[bool, PoolEvent], None] | None = None,
+        on_failure: Callable[[Exception], None] | None = None,
+    ) -> None:
+        """`on_member_event(is_wan, event)` gets every gossip event after the server has handled it.
+
+        `on_failure` is called if the disk or the state machine fails, or if this server must not be in the
+        quorum. It has to stop then.
+        """
+        self.config, self.metrics = config, metrics
+        self._on_member_event, self._on_failure = on_member_event, on_failure
+        identity = config.identity
+        self._scope = TaskScope("server")
+        self._protocols = LoopThread("protocols")
+        """The event loop of Raft, gossip and the RPC port, in a thread of its own. No request delays them."""
+        self.tls = _tls_contexts(config)
+        self._direct = DirectDialer(self.tls, identity.domain, config.rpc_bind[0])
+        self.router = Router(identity.datacenter, random.Random())
+
+        fsm = RaftFsm(metrics)
+        self.store = fsm.store
+        self.store.wake_by(partial(start_steps, internal=True))
+        self._recovery: Callable[[], None] | None = None
+        self.raft = self._raft_node(fsm, on_failure)
+        self.readiness = Readiness(self.raft, self._became_whole)
+        self.context = ServerContext(
+            config,
+            metrics,
+            self.store,
+            self.raft,
+            self.readiness,
+            self._scope,
+            self.call,
+            self.call_datacenter,
+            lambda peers: self.network.gossip.servers_for(peers),  # noqa: PLW0108 - it is made below
+        )
+        network = self.network = ServerNetwork(
+            self.context, self._protocols, self.router, self.tls, self._direct, self._member_event
+        )
+        self.federation = network.federation
+        self.lan, self.wan = network.gossip.lan, network.gossip.wan
+        self._bootstrapper = Bootstrapper(
+            identity,
+            config.bootstrap_expect,
+            self.raft,
+            network.connections,
+            network.gossip.lan_servers,
+            self._scope,
+        )
+
+        self.acl = resolver(self.context)
+        self.publisher = EventPublisher(self.store, self.acl, self.readiness.has_caught_up)
+        self.routes = ServerRoutes(
+            self.context, self.raft, self.readiness, network, self.acl, self._scope
+        )
+        self._guard = QuorumGuard(self.context, self.raft, network.gossip.servers_for)
+        self.views = RaftViews(self.raft, network.gossip.servers_for, self._guard.declines_vote)
+        self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
+        self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
+        self.role_exchange = RoleExchange(self.context, network, self.routes)
+        self.snapshots = Snapshots(
+            self.context, self.raft, self.routes, self.leadership, network.dialer
+        )
+        self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
+        self.subsystems = subsystems(self)
+        self._forwarder = self._make_forwarder()
+        self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
+        self.conditional_reads = ConditionalReads(
+            self._forwarder, self.routes.request_limits, self.context.consistent_read, self._scope
+        )
+        self.context.roles.on_promotion = self._primary_changed
+        self.port = ServerPort(
+            self.context,
+            self._protocols,
+            self.tls,
+            self._forwarder,
+            self.conditional_reads,
+            self.raft,
+            self.snapshots,
+            self.federation,
+            self.routes,
+            self.publisher,
+        )
+
+    # -- composition -----------------------------------------------------------------------
+
+    def audit_with(self, audit: RpcAudit) -> None:
+        """Records the requests that arrive on the server port. Call it before `start`."""
+        self.context.audit, self._forwarder.interceptor = audit, audit.intercept
+
+    def _make_forwarder(self) -> Forwarder:
+        config, identity = self.config, self.config.identity
+        return Forwarder(
+            ForwardConfig(
+                identity.datacenter,
+                identity.primary_datacenter,
+                config.rpc_hold_s,
+                config.acl.enabled,
+                config.rpc_max_conns_per_client,
+                self.context.blocking_limits,
+            ),
+            self.routes,
+            EndpointTable(
+                self.context.shared_writes.guard(endpoint)
+                for subsystem in self.subsystems
+                for endpoint in subsystem.endpoints
+            ),
+            self.metrics,
+            self.context.rng,
+            self.acl.watches,
+            self.routes.check_write,
+            self.acl.accessor,
+        )
+
+    def _leader_routines(self) -> LeaderRoutines:
+        return LeaderRoutines(self.context, self.raft, self.lan, self.readiness, self.subsystems)
+
+    def _raft_node(self, fsm: RaftFsm, on_failure: Callable[[Exception], None] | None) -> RaftNode:
+        config = self.config
+        directory = raft_directory(config.data_dir) if config.data_dir else None
+        store = LmdbStore(directory) if directory else MemoryStore()
+        snapshots = FileSnapshotStore(directory) if directory else MemorySnapshotStore()
+        if directory is not None:
+            self._recovery = partial(peers_file.obey, directory, store, snapshots)
+        return RaftNode(
+            NodeConfig(
+                config.identity.node_id,
+                host_port(config.rpc_advertise),
+                config.raft,
+                self._may_elect,
+            ),
+            fsm,
+            RaftTransport(self._open_raft_stream),
+            store,
+            snapshots,
+            on_leadership=self._leadership_changed,
+            on_leader=self._leader_changed,
+            on_failure=on_failure,
+            metrics=self.metrics,
+            own=self._protocols,
+        )
+
+    def _may_elect(self, address: str) -> bool:
+        """Returns False if gossip knows only servers at this address that must not lead."""
+        servers = self.router.servers(self.config.identity.datacenter)
+        candidates = [server for server in servers if host_port(server.address) == address]
+        return not candidates or any(map(may_vote, candidates))
+
+    async def _open_raft_stream(self, server_id: str, address: str, deadline: float) -> PushStream:
+        # Gossip knows the current address. Raft learns it only from a leader, and perhaps nobody can be
+        # elected without this very server.
+        datacenter = self.config.identity.datacenter
+        known = next((s for s in self.router.servers(datacenter) if s.id == server_id), None)
+        host, _, port = address.rpartition(":")
+        to = Destination(datacenter, "", known.address if known else (host.strip("[]"), int(port)))
+        return await self._direct.dial(to, Purpose.RAFT, deadline)
+
+    # -- life ------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Binds all ports, loads the state and joins the cluster. Raises `ProconsulError`, `OSError`."""
+        data_dir = self.config.data_dir
+        digest = await asyncio.to_thread(pending_digest, data_dir) if data_dir else ""
+        takeover = Takeover(self.config, self.raft, self.network) if digest else None
+        await self.port.start()
+        if self._recovery is not None:
+            await asyncio.to_thread(self._recovery)
+        await self.raft.start()
+        await bootstrap_alone(self.config, self.raft, self._scope)
+        await self.network.start(self._scope, self.port.limiter)
+        _ = self._scope.supervise("roles", self.context.roles.follow_log)
+        if takeover is not None:
+            _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
+        _ = self._scope.spawn("quorum", self._leave_if_refused())
+        _ = self._scope.supervise("metrics", self._measure)
+        _ = self._scope.supervise(
+            "removal", partial(keep_out, self.context, self.network, self.port)
+        )
+        for subsystem in self.subsystems:
+            for name, loop in subsystem.loops.items():
+                _ = self._scope.supervise(name, loop)
+        self.leadership.begin()
+
+    async def _take_over(self, takeover: Takeover, digest: str) -> None:
+        try:
+            await takeover.run(digest, self._guard.declines_vote)
+        except (ProconsulError, OSError) as error:
+            if self._on_failure is not None:
+                self._on_failure(error)
+
+    async def _leave_if_refused(self) -> None:
+        reason = await self._guard.until_refused()
+        await self.leave()
+        if self._on_failure is not None:
+            self._on_failure(ProconsulError(reason))
+
+    async def _measure(self) -> None:
+        saturation = Saturation(self.metrics, "consul.raft.thread.fsm.saturation")
+        while True:
+            saturation.measure()
+            if self.readiness.has_caught_up():
+                measure_usage(self.context, self.lan.members())
+            self.raft.measure()
+            self.metrics.gauge("consul.server.isLeader", int(self.is_leader))
+            self.network.gossip.measure()
+            self.scheduled_snapshots.measure()
+            await asyncio.sleep(MEASURE_S)
+
+    async def leave(self) -> None:
+        """Leaves Raft and both gossip pools, in the order that keeps the quorum."""
+        await departure.leave(self.config, self.raft, self.network.gossip, self.routes)
+
+    async def aclose(self) -> None:
+        """Hands leadership over, then stops everything immediately. May be called twice."""
+        if self._protocols.has_ended:
+            return
+        self.leadership.end()
+        await departure.hand_over(self.raft)
+        await self._scope.aclose()
+        await self.port.aclose()
+        await self.network.aclose()
+        await self.raft.aclose()
+        await self._protocols.stop()
+
+    # -- events of Raft and gossip -----------------------------------------------------------
+
+    def _leadership_changed(self, is_leader: bool) -> None:
+        self.metrics.gauge("consul.server.isLeader", int(is_leader))
+        self.metrics.forget_gauges(_LEADER_GAUGES)
+        if self.federation is not None:
+            self.federation.locator.set_leader(is_leader)
+        self.leadership.changed(is_leader)
+
+    def _leader_changed(self, server_id: str, address: str) -> None:
+        self._forwarder.leader_changed()
+        if address:
+            self.readiness.leader_appeared()
+            log.info("New leader elected: id=%s address=%s", server_id, address)
+            self.network.gossip.look_for_missing()
+
+    def _primary_changed(self) -> None:
+        primary = self._forwarder.primary_datacenter = self.config.identity.primary_datacenter
+        self.acl.use(store_source(self.context), primary)
+        if self.federation is not None:
+            self.federation.primary_changed()
+        self.leadership.restart()
+
+    def _became_whole(self) -> None:
+        self._forwarder.leader_changed()
+
+    def _member_event(self, is_wan: bool, event: PoolEvent) -> None:
+        if isinstance(event, MemberEvent):
+            self.role_exchange.hints.members_changed(event)
+            if is_wan:
+                self._wan_members_changed(event)
+            else:
+                self.leadership.members_changed(event)
+                if event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE) and any(
+                    map(server_of, event.members)
+                ):
+                    self._bootstrapper.server_joined()
+        if self._on_member_event is not None:
+            self._on_member_event(is_wan, event)
+
+    def _wan_members_changed(self, event: MemberEvent) -> None:
+        identity = self.config.identity
+        for datacenter in {member.tags.get("dc", "") for member in event.members}:
+            if event.kind is MemberEventKind.JOIN and datacenter == identity.primary_datacenter:
+                self.context.primary_appeared.fire()
+            has_alive = self.network.gossip.wan_index.has_alive(datacenter)
+            is_lost = event.kind is MemberEventKind.FAILED and not has_alive
+            if is_lost and datacenter != identity.datacenter:
+                # Saves the next call the time to find out.
+                error = ProconsulError("gossip reaches none of its servers")
+                self.routes.outages.suspect(datacenter, error)
+
+    # -- calls -----------------------------------------------------------------------------
+
+    def call(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
+        """Returns the response of the responsible server, which may be this one. Raises `ProconsulError`."""
+        return self._forwarder.call(method, request)
+
+    def call_datacenter(
+        self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
+        """Asks a server of that datacenter, even if the request names another one."""
+        return self._forwarder.call_datacenter(method, datacenter, request)
+
+    # -- what others see -------------------------------------------------------------------
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this server leads, as far as it knows."""
+        return self.raft.is_leader
+
+    @property
+    def ready_for_consistent_reads(self) -> bool:
+        """True if this server leads and runs all leader routines."""
+        return self.readiness.is_established
+
+    def stats(self) -> dict[str, dict[str, str]]:
+        """Returns the server's part of `consul info`."""
+        stats = {
+            "consul": {
+                "acl": "enabled" if self.acl.settings.enabled else "disabled",
+                "bootstrap": str(self.config.bootstrap).lower(),
+                "known_datacenters": str(len(self.router.datacenters())),
+                "leader": str(self.is_leader).lower(),
+                "leader_addr": self.views.leader_address(),
+                "server": "true",
+            },
+            "raft": self.raft.stats(),
+            "serf_lan": self.lan.stats(),
+        }
+        if self.wan is not None:
+            stats["serf_wan"] = self.wan.stats()
+        return stats
+
+
+def _tls_contexts(config: ServerConfig) -> TlsContexts | None:
+    """Returns None if there are no certificates. Raises `ConfigError` if mesh gateways need them."""
+    if config.mesh_gateway_federation and not config.tls.mutual_tls_capable:
+        raise ConfigError(
+            "connect.enable_mesh_gateway_wan_federation needs ca_file, cert_file and key_file: "
+            "servers reach each other through gateways by mutual TLS alone"
+        )
+    return TlsContexts(config.tls) if config.tls.has_ca or config.tls.has_certificate else None

@@ -1,0 +1,120 @@
+"""The core of an agent that is a server itself.
+
+Clients do not load this module, since it brings most of the program.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from proconsul.agent.call_limit import CallLimit
+from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
+from proconsul.app.server import Server
+from proconsul.domain.catalog.types import SERF_CHECK_ID
+from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+from proconsul.federation.status.replication import federation_status
+from proconsul.gossip.pool import PoolEvent
+from proconsul.reads.views.health import HealthViews
+from proconsul.rpc.dependencies import Dependencies
+from proconsul.rpc.etag import ConditionalReader
+from proconsul.rpc.limits import Rates
+from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.server.config import ServerConfig
+from proconsul.telemetry.metrics import Metrics
+
+
+class ServerCore:
+    """Implements `agent.core.AgentCore` with a server in this process."""
+
+    def __init__(
+        self,
+        config: ServerConfig,
+        metrics: Metrics,
+        limit: CallLimit,
+        on_failure: Callable[[Exception], None] | None = None,
+    ) -> None:
+        """`on_failure` is called when the disk or the state machine fails: the server has to stop."""
+        server = self.server = Server(config, metrics, self._member_event, on_failure)
+        self.limit, self.pool = limit, server.network.connections
+        self.tls, self.router, self.acl = (
+            server.tls, server.router, server.acl
+        )  # fmt: skip
+        self.lan, self.wan, self.federation = server.lan, server.wan, server.federation
+        self.on_lan_event: Callable[[PoolEvent], None] = lambda _event: None
+        self.views: HealthViews | None = None
+        self._request_limits = server.routes.request_limits
+        self.start, self.leave, self.aclose = server.start, server.leave, server.aclose
+        self.call, self.snapshot = server.call, server.snapshots.snapshot
+        self.stats = server.stats
+        self.reader: ConditionalReader = server.conditional_reads
+
+    def _member_event(self, is_wan: bool, event: PoolEvent) -> None:
+        if not is_wan:
+            self.on_lan_event(event)
+
+    def rpc(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
+        """Does the same as `call`, but refuses calls above the limits for clients."""
+        self.limit.admit()
+        self._request_limits.admit(method)
+        return self.server.call(method, request)
+
+    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
+        """Returns the response if this server can give it without waiting."""
+        if self._request_limits.enabled:  # a refusal has to come before the work
+            return None
+        response = self.server.try_call(method, request)
+        if response is not None:  # else `rpc` follows, and counts the call
+            self.limit.admit()
+        return response
+
+    def counts_calls(self) -> bool:
+        """Returns True if `limits.rpc_rate` or `limits.request_limits` is set."""
+        return self._request_limits.enabled or self.limit.is_set
+
+    def contact_if_unchanged(self, dependencies: Dependencies) -> tuple[bool, int] | None:
+        """Returns None if there are limits, because every call must be counted against them."""
+        if self.counts_calls():
+            return None
+        return self.server.context.contact() if self.server.still_holds(dependencies) else None
+
+    def state_version(self) -> int | None:
+        """The version of our tables."""
+        return self.server.store.version
+
+    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
+        """A snapshot in flight keeps the old settings."""
+        self.server.scheduled_snapshots.reconfigure(schedule)
+
+    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
+        """A new interval begins when the current one is over."""
+        self.server.raft.tune_compaction(threshold, interval_s, trailing)
+
+    def limit_others(self, connections: int, requests: Rates) -> None:
+        """Connections that exist already stay open."""
+        self.server.port.limiter.limit = connections
+        self._request_limits.change(requests)
+
+    def is_alone(self) -> bool:
+        """Whether Raft's configuration has only one server."""
+        return len(self.server.raft.configuration()[0].servers) == 1
+
+    def is_ready(self) -> bool:
+        """Whether this server leads or has caught up with a leader, and its state has its `serfHealth`."""
+        server = self.server
+        if server.store.catalog.check(server.config.identity.node_name, SERF_CHECK_ID) is None:
+            return False
+        if server.raft.is_leader:
+            return server.ready_for_consistent_reads
+        return server.readiness.has_caught_up()
+
+    def certificates(self) -> list[Use]:
+        """The certificate between agents, and those of the mesh's CA."""
+        identity, connect = self.server.config.identity, self.server.store.connect
+        return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
+
+    async def federation_status(self, token: str) -> dict[str, Any]:
+        """Ask all datacenters how they are, for at most `STATUS_S`."""
+        return await federation_status(self.server, token)

@@ -1,0 +1,89 @@
+"""Lists the subsystems of a server. They answer all its calls and run all leader routines.
+
+Only this module sees the whole server. Each subsystem gets the context, and the parts that only it needs.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.cluster.versions import serves_views
+from proconsul.enrolment.agent_ca.endpoints import agent_ca
+from proconsul.enrolment.endpoints import enrolment
+from proconsul.federation.primary.following import replication
+from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
+from proconsul.federation.primary.promotion.handover import catch_up
+from proconsul.federation.primary.promotion.plan import Planner
+from proconsul.federation.primary.removal.endpoints import removal
+from proconsul.federation.states.endpoints import federation_states
+from proconsul.federation.status.endpoints import ReportRelay, reports
+from proconsul.federation.status.history.endpoints import history
+from proconsul.federation.status.history.recorder import Recorder
+from proconsul.federation.status.history.service_names import ServiceNames
+from proconsul.mesh.ca.endpoints import certificate_authority
+from proconsul.mesh.config_entries.endpoints import config_entries
+from proconsul.mesh.config_entries.ranking import datacenter_ranking
+from proconsul.mesh.intentions.endpoints import intentions
+from proconsul.mesh.intentions.migration import intention_migration
+from proconsul.mesh.virtual_ips.endpoints import virtual_ips
+from proconsul.server.acl.endpoints import access_control
+from proconsul.server.catalog.coordinates import nearest_datacenters
+from proconsul.server.catalog.endpoints import catalog
+from proconsul.server.kv.endpoints import key_value_store
+from proconsul.server.operator.endpoints import operator
+from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.sessions.endpoints import sessions
+from proconsul.server.streaming.endpoints import streaming
+from proconsul.server.subsystem import Subsystem, replicators_of
+
+if TYPE_CHECKING:
+    from proconsul.app.server import Server
+
+
+def subsystems(server: Server) -> list[Subsystem]:
+    """Returns all subsystems, in the order in which a new leader prepares them."""
+    context, network, wan = server.context, server.network, server.wan
+    datacenters = partial(nearest_datacenters, network.router, wan)
+    found = [
+        access_control(context, server.acl),
+        operator(context, server.raft, server.views, network),
+        certificate_authority(context, server.tls),
+        agent_ca(context, server.raft, network, server.tls),
+        enrolment(context, server.lan, network.router, server.tls),
+        intention_migration(context, network.router),
+        config_entries(context),
+        datacenter_ranking(context, network.router, network.connections.ping),
+        intentions(context),
+        catalog(context, wan, datacenters),
+        virtual_ips(context),
+        key_value_store(context),
+        sessions(context),
+        streaming(
+            context,
+            server.publisher,
+            lambda datacenter: all(map(serves_views, network.router.servers(datacenter))),
+            server.routes,
+        ),
+        prepared_queries(context, server.acl, datacenters),
+        federation_states(context, server.federation_port),
+    ]
+    replicators = replicators_of(found)
+    relay, port = ReportRelay(context, network.router, server.routes), server.federation_port
+    planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
+    promotions = Promotions(
+        context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)
+    )
+    recorder = Recorder(context, network, server.routes)
+    names = ServiceNames(context, network.router, server.routes, server.role_exchange, recorder)
+    return [
+        promotion(context, promotions, planner, server.role_exchange),
+        *found,
+        removal(context, network.gossip, server.role_exchange),
+        history(context, relay, server.acl, recorder, names),
+        replication(context, replicators),
+        server.scheduled_snapshots.subsystem(),
+        reports(
+            context, relay, port, replicators, server.raft, server.views, server.scheduled_snapshots
+        ),
+    ]

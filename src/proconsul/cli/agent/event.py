@@ -1,0 +1,61 @@
+"""`event`: fires a user event (`command/event`)."""
+
+from __future__ import annotations
+
+import json
+
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.config.goflags import Parsed, string_flag
+
+FILTER_FLAGS = (
+    string_flag("node", "Regular expression that the node's name has to match."),
+    string_flag("service", "Regular expression that one of the node's services has to match."),
+    string_flag("tag", "Regular expression that a tag of that service has to match."),
+)
+
+
+def check_filters(parsed: Parsed) -> dict[str, str]:
+    """Returns the filters as query parameters. Raises `CommandError`."""
+    from proconsul.domain.golang.regexp import RegexpError, compile_regexp
+
+    for name in ("node", "service", "tag"):
+        with error_prefix(f"Failed to compile {name} filter regexp", RegexpError):
+            compile_regexp(parsed[name])
+    if parsed["tag"] and not parsed["service"]:
+        raise CommandError("Cannot provide tag filter without service filter.")
+    return {name: parsed[name] for name in ("node", "service", "tag") if parsed[name]}
+
+
+def _run(parsed: Parsed) -> int:
+    if not parsed["name"]:
+        raise UsageError("Event name must be specified")
+    query = check_filters(parsed)
+    if len(parsed.args) > 1:
+        raise UsageError("Too many command line arguments.")
+    client = connect(parsed)
+    client.node_name()
+    payload = parsed.args[0].encode("utf-8", "surrogateescape") if parsed.args else b""
+    with error_prefix("Error firing event"):
+        fired = client.put(f"/v1/event/fire/{parsed['name']}", payload, query)
+    out(f"Event ID: {json.loads(fired)['ID']}")
+    return 0
+
+
+EVENT = Command(
+    usage="""
+Usage: proconsul event [options] [payload]
+
+  Sends an event to all agents of a datacenter, or to those that the options select.
+  Agents react to it if a `proconsul watch -type=event` runs there. Events spread by
+  gossip: they arrive within about a second, and are not confirmed.
+
+      $ proconsul event -name=deploy 1.4.2
+      $ proconsul event -name=restart -service=web""",
+    run=_run,
+    flags=(
+        string_flag("name", "Name of the event."),
+        *FILTER_FLAGS,
+        *CLIENT_FLAGS,
+    ),
+)

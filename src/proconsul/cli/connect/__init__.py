@@ -1,1 +1,0 @@
-"""The `connect` commands, except for `connect envoy`."""

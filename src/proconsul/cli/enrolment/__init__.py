@@ -1,0 +1,1 @@
+"""The commands for invitations and for the certificates of agents."""

@@ -1,0 +1,196 @@
+"""`lock`: runs a command while holding a lock (`command/lock`)."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import threading
+from types import FrameType
+
+from proconsul.cli.children import exit_text, start
+from proconsul.cli.command import API_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.kv.locking import InUseError, Lock, Lockable, Semaphore
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
+from proconsul.config.goflags import (
+    Flag,
+    Parsed,
+    bool_flag,
+    duration_flag,
+    int_flag,
+    string_flag,
+)
+from proconsul.util.goduration import parse_duration
+
+KILL_GRACE_S = 5.0
+RETRIES = 3
+CHILD_FAILED = 2
+
+
+class _Runner:
+    """One run of the command. Its threads report the end of the child and the loss of the lock."""
+
+    def __init__(self, parsed: Parsed) -> None:
+        self._parsed = parsed
+        self._happened = threading.Event()
+        self._shut_down = self._lost = False
+        self._child: subprocess.Popen[bytes] | None = None
+
+    def say(self, text: str) -> None:
+        """Prints text only with -verbose."""
+        if self._parsed["verbose"]:
+            out(text)
+
+    def signalled(self, number: int, _frame: FrameType | None) -> None:
+        """Handles a signal, and forwards it to the child."""
+        self._shut_down = True
+        if self._child is None:
+            raise KeyboardInterrupt
+        if self._child.poll() is None:
+            self._child.send_signal(number)
+        self._happened.set()
+
+    def _lose(self) -> None:
+        self._lost = True
+        self._happened.set()
+
+    def run(self, lock: Lockable) -> int:
+        """Runs the child under the lock. Returns the exit status."""
+        self.say("Attempting lock acquisition")
+        try:
+            if not lock.acquire():
+                raise CommandError("Shutdown triggered or timeout during lock acquisition")
+        except KeyboardInterrupt:
+            raise CommandError("Shutdown triggered or timeout during lock acquisition") from None
+        except CommandError as error:
+            if str(error).startswith("Shutdown"):
+                raise
+            raise CommandError(f"Lock acquisition failed: {error}") from None
+        status = 0
+        try:
+            lock.watch(self._lose)
+            status = self._child_status()
+        finally:
+            self._release(lock)
+        return status if self._parsed["child-exit-code"] else 0
+
+    def _child_status(self) -> int:
+        parsed = self._parsed
+        self.say("Starting handler")
+        if parsed["pass-stdin"]:
+            self.say("Stdin passed to handler process")
+        try:
+            child = self._child = start(
+                parsed.args[1:],
+                shell=parsed["shell"],
+                environment={"CONSUL_LOCK_HELD": "true"},
+                stdin=None if parsed["pass-stdin"] else subprocess.DEVNULL,
+            )
+        except CommandError as error:
+            err(str(error))
+            self.say("Child terminated, releasing lock")
+            return CHILD_FAILED
+        threading.Thread(target=self._wait_for, args=(child,), daemon=True).start()
+        self._happened.wait()
+        if self._shut_down or (self._lost and child.poll() is None):
+            self.say(f"{'Shutdown triggered' if self._shut_down else 'Lock lost'}, killing child")
+            self._kill(child)
+            return 0
+        if problem := exit_text(child):
+            err(f"Error running handler: {problem}")
+        self.say("Child terminated, releasing lock")
+        return CHILD_FAILED if child.returncode else 0
+
+    def _wait_for(self, child: subprocess.Popen[bytes]) -> None:
+        child.wait()
+        self._happened.set()
+
+    def _kill(self, child: subprocess.Popen[bytes]) -> None:
+        self.say(f"Terminating child pid {child.pid}")
+        child.terminate()
+        try:
+            child.wait(KILL_GRACE_S)
+            self.say("Child terminated")
+        except subprocess.TimeoutExpired:
+            self.say("Child did not exit after grace period of 5s")
+            self.say(f"Killing child pid {child.pid}")
+            child.kill()
+            child.wait()
+
+    def _release(self, lock: Lockable) -> None:
+        with error_prefix("Lock release failed"):
+            lock.release()
+        try:
+            lock.cleanup()
+            self.say("Cleanup succeeded")
+        except InUseError:
+            self.say("Cleanup aborted, lock in use")
+        except CommandError as error:
+            raise CommandError(f"Lock cleanup failed: {error}") from None
+
+
+def _run(parsed: Parsed) -> int:
+    if parsed["n"] <= 0:
+        raise CommandError("Lock holder limit must be positive")
+    if len(parsed.args) < 2:
+        raise CommandError("Key prefix and child command must be specified")
+    if parsed["timeout"] < 0:
+        raise CommandError("Timeout must be positive")
+    if parsed["monitor-retry"] < 0:
+        raise CommandError("Number for 'monitor-retry' must be >= 0")
+    prefix = parsed.args[0].removeprefix("/")
+    what = " ".join(parsed.args[1:])
+    name = parsed["name"] or f"Consul lock for '{what}' at '{prefix}'"
+    client = connect(parsed)
+    retry = StartupRetry(parsed["wait"])
+    retry.call(client.node_name)
+    retry.until(lambda: client.get("/v1/status/leader"), "the servers to elect a leader")
+    runner = _Runner(parsed)
+    settings = (client, prefix, name, parsed["timeout"], parsed["monitor-retry"])
+    lock: Lockable
+    if parsed["n"] == 1:
+        runner.say(f"Setting up lock at path: {prefix.rstrip('/')}/.lock")
+        lock = Lock(*settings)
+    else:
+        runner.say(f"Setting up semaphore (limit {parsed['n']}) at prefix: {prefix}")
+        lock = Semaphore(*settings, parsed["n"])
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, runner.signalled)
+    return runner.run(lock)
+
+
+LOCK = Command(
+    usage="""
+Usage: proconsul lock [options] prefix child...
+
+  Takes a lock, runs a command, and releases the lock. If the lock is lost, the
+  command is stopped by SIGTERM, and later by SIGKILL. The lock is stored in keys
+  below the prefix, which the token must be allowed to write.
+
+      $ proconsul lock backup/lock ./backup.sh
+
+  To run it on at most three machines at a time, after a wait of at most a minute:
+
+      $ proconsul lock -n=3 -timeout=1m deploy/slots ./deploy.sh""",
+    run=_run,
+    flags=(
+        bool_flag("child-exit-code", "End with status 2 if the child fails."),
+        int_flag("n", "How many may hold the lock at the same time.", 1),
+        int_flag(
+            "monitor-retry",
+            "How often a failed check of the lock is repeated, once a second, before it counts as lost.",
+            RETRIES,
+        ),
+        string_flag("name", "Name of the session. Default: a name with the child's command."),
+        bool_flag("pass-stdin", "Pass standard input to the child."),
+        bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
+        duration_flag("timeout", "How long to wait for the lock. 0 means without limit.", 0.0),
+        Flag(
+            "try", "Deprecated, use -timeout.", parse_duration, 0.0, value_name="duration",
+            dest="timeout",
+        ),
+        bool_flag("verbose", "Print each step."),
+        WAIT_FLAG,
+        *API_FLAGS,
+    ),
+)  # fmt: skip

@@ -1,0 +1,108 @@
+"""`kv export` and `kv import`: keys with a prefix as JSON (`command/kv/exp`, `imp`, `impexp`)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_data, out
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.kv.commands import key_argument
+from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util import gobase64
+
+
+class _Entry(msgspec.Struct, omit_defaults=True):
+    """One key of an export. The value is base64."""
+
+    key: str
+    flags: int
+    value: str
+    namespace: str = ""
+
+
+class _Given(msgspec.Struct):
+    """One key of an import. Missing fields are empty."""
+
+    key: str = ""
+    flags: int = 0
+    value: str = ""
+    namespace: str = ""
+
+
+def _export(parsed: Parsed) -> int:
+    prefix = key_argument(parsed)
+    with error_prefix("Error querying Consul agent"):
+        found = connect(parsed).get_or_none(f"/v1/kv/{prefix}", {"recurse": ""}) or []
+    from proconsul.domain.golang.json import to_json
+
+    entries = [
+        _Entry(entry["Key"], entry["Flags"], entry["Value"] or "", entry.get("Namespace", ""))
+        for entry in found
+    ]
+    # Consul indents with tabs, and msgspec cannot. Line breaks occur only between JSON tokens.
+    text = msgspec.json.format(to_json([msgspec.to_builtins(e) for e in entries]), indent=1)
+    out("\n".join(_tabbed(line) for line in text.decode().split("\n")))
+    return 0
+
+
+def _tabbed(line: str) -> str:
+    bare = line.lstrip(" ")
+    return "\t" * (len(line) - len(bare)) + bare
+
+
+def _data(parsed: Parsed) -> bytes:
+    if not parsed.args:
+        raise CommandError("Error! Missing DATA argument")
+    if len(parsed.args) > 1:
+        raise CommandError(f"Error! Too many arguments (expected 1, got {len(parsed.args)})")
+    data: str = parsed.args[0]
+    if not data:
+        raise CommandError("Error! Empty DATA argument")
+    return load_data(data)
+
+
+def _import(parsed: Parsed) -> int:
+    data = _data(parsed)
+    client = connect(parsed)
+    with error_prefix("Cannot unmarshal data", msgspec.MsgspecError, UnicodeDecodeError):
+        entries: list[_Given] = msgspec.json.decode(data, type=list[_Given] | None) or []
+    prefix = parsed["prefix"].strip("/")
+    for entry in entries:
+        key = f"{prefix}/{entry.key}" if prefix else entry.key
+        with error_prefix(f"Error base 64 decoding value for key {entry.key}", ValueError):
+            value = gobase64.decode(entry.value)
+        query: dict[str, Any] = {"flags": str(entry.flags)} if entry.flags else {}
+        if entry.namespace:
+            query["ns"] = entry.namespace
+        with error_prefix(f"Error! Failed writing data for key {key}"):
+            client.put(f"/v1/kv/{key}", value, query)
+        out(f"Imported: {key}")
+    return 0
+
+
+EXPORT = Command(
+    usage="""
+Usage: proconsul kv export [KEY_OR_PREFIX]
+
+  Prints all keys that begin with a prefix, with values and flags, as JSON for
+  `kv import`.
+
+      $ proconsul kv export web/ > web-keys.json""",
+    run=_export,
+    flags=NAMESPACED_FLAGS,
+)
+
+IMPORT = Command(
+    usage="""
+Usage: proconsul kv import [DATA]
+
+  Writes the keys and values that `kv export` printed. DATA is the JSON itself, @
+  and the name of a file, or - for standard input. Other keys stay as they are.
+
+      $ proconsul kv import @web-keys.json
+      $ proconsul kv export -datacenter dc1 web/ | proconsul kv import -datacenter dc2 -""",
+    run=_import,
+    flags=(string_flag("prefix", "The folder into which the keys are written."), *NAMESPACED_FLAGS),
+)

@@ -1,0 +1,220 @@
+"""`config write`, `config read`, `config list` and `config delete`: config entries."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_file, out
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
+
+if TYPE_CHECKING:
+    from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
+
+_OMITTED = frozenset({"Protocol", "Config", "Routes", "Splits", "Services"})
+"""Fields that Consul's client omits if they are empty, although its servers return them."""
+_PROTOCOL_CONFLICTS = ("permit advanced routing", "inconsistent protocols", "listener protocol")
+_PROTOCOL_REMEDY = (
+    "Set the Protocol in service-defaults before you write routers, splitters and gateways. To change "
+    "it, first remove the service from those entries: `config list -kind KIND` lists them."
+)
+
+
+def _write(parsed: Parsed) -> int:
+    if len(parsed.args) != 1:
+        raise CommandError(
+            "Must provide exactly one positional argument to specify the config entry to write"
+        )
+    entry = _decode(load_file(parsed.args[0]))
+    from proconsul.domain.golang.json import to_json
+
+    named = f"{entry.kind}/{'global' if entry.kind == 'proxy-defaults' else entry.name}"
+    query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
+    with error_prefix(f"Error writing config entry {named}"):
+        try:
+            response = connect(parsed).put("/v1/config", to_json(_view(entry)), query)
+        except CommandError as error:
+            if any(phrase in str(error) for phrase in _PROTOCOL_CONFLICTS):
+                raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
+            raise
+    if b"true" not in response:
+        raise CommandError(f"Config entry not updated: {named}")
+    out(f"Config entry written: {named}")
+    return 0
+
+
+def _view(entry: ConfigEntry) -> dict[str, Any]:
+    """Returns the JSON without the empty objects of unset fields, which Consul 1.8 would refuse."""
+    from msgspec import UNSET
+
+    from proconsul.domain.codec.json_view import json_view
+    from proconsul.domain.fields import declared_fields
+
+    fields = declared_fields(type(entry))
+    unset = {field.encode_name for field in fields if getattr(entry, field.name) is UNSET}
+    return {key: value for key, value in json_view(entry).items() if key not in unset}
+
+
+def _decode(text: str) -> ConfigEntry:
+    """Decodes HCL or JSON, which Consul treats as a dialect of HCL."""
+    from proconsul.config.errors import SettingError
+    from proconsul.config.sources import parse_object
+    from proconsul.domain.golang.weak_decode import WeakDecodeError
+    from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+    from proconsul.domain.mesh.config_entries.forms import from_map
+
+    failed = "Failed to decode config entry input"
+    format_ = "json" if text.lstrip().startswith("{") else "hcl"
+    with error_prefix(f"{failed}: {failed}", SettingError):
+        raw = parse_object(text, format_, "input")
+    with error_prefix(failed, ConfigEntryError, WeakDecodeError):
+        return from_map(raw)
+
+
+def _named(parsed: Parsed) -> tuple[str, str]:
+    for flag in ("kind", "name"):
+        if not parsed[flag]:
+            raise CommandError(f"Must specify the -{flag} parameter")
+    return parsed["kind"], parsed["name"]
+
+
+def _read(parsed: Parsed) -> int:
+    kind, name = _named(parsed)
+    with error_prefix(f"Error reading config entry {kind}/{name}"):
+        _empty(kind)
+        response = connect(parsed).get(f"/v1/config/{kind}/{name}")
+        text = _shown(response)
+    out(text)
+    return 0
+
+
+def _empty(kind: str) -> ConfigEntry:
+    from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+    from proconsul.domain.mesh.config_entries.forms import make
+
+    try:
+        return make(kind, "")
+    except ConfigEntryError as error:
+        raise CommandError(str(error)) from None
+
+
+def _shown(response: dict[str, Any]) -> str:
+    """Returns an entry as Consul's client writes it.
+
+    It omits fields that it does not know, and some that are empty.
+    """
+    import msgspec
+
+    from proconsul.domain.golang.json import to_json
+    from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
+
+    try:
+        entry, _ = weak_decode(response, type(_empty(response.get("Kind", ""))))
+    except WeakDecodeError as error:
+        raise CommandError(str(error)) from None
+    shown = _view(entry)
+    for key in _OMITTED & shown.keys():
+        if not shown[key]:
+            del shown[key]
+    shown |= {key: response[key] for key in ("CreateIndex", "ModifyIndex") if key in response}
+    return msgspec.json.format(to_json(shown), indent=4).decode()
+
+
+def _list(parsed: Parsed) -> int:
+    kind = parsed["kind"]
+    if not kind:
+        raise CommandError("Must specify the -kind parameter")
+    with error_prefix(f"Error listing config entries for kind {json.dumps(kind)}"):
+        entries = connect(parsed).get(
+            f"/v1/config/{kind}", {"filter": parsed["filter"]} if parsed["filter"] else {}
+        )
+    for entry in entries or ():
+        out(entry.get("Name", kind))  # a kind with only one entry may omit its name
+    return 0
+
+
+def _delete(parsed: Parsed) -> int:
+    if not parsed["filename"]:
+        kind, name = _named(parsed)
+    elif parsed["kind"] or parsed["name"]:
+        raise CommandError("Cannot specify -filename with -kind or -name")
+    else:
+        entry = _decode(load_file(parsed["filename"]))
+        kind, name = entry.kind, entry.name
+    if parsed["cas"] != bool(parsed["modify-index"]):
+        raise CommandError("Must specify -cas and a -modify-index greater than 0 together")
+    query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
+    with error_prefix(f"Error deleting config entry {kind}/{name}"):
+        response = connect(parsed).delete(f"/v1/config/{kind}/{name}", query)
+    if query and b"true" not in response:
+        raise CommandError(f"Config entry not deleted: {kind}/{name}")
+    out(f"Config entry deleted: {kind}/{name}")
+    return 0
+
+
+_KIND = string_flag("kind", "The kind of config entry: service-defaults, proxy-defaults, ...")
+_NAME = string_flag("name", "The name of the config entry.")
+
+WRITE = Command(
+    usage="""
+Usage: proconsul config write [options] FILE
+
+  Creates or updates a config entry from a file in HCL or JSON, or from standard
+  input if the file is -.
+
+      $ proconsul config write web.service.hcl""",
+    run=_write,
+    flags=(
+        bool_flag("cas", "Write only if the entry has not changed since -modify-index."),
+        uint_flag(
+            "modify-index",
+            "The ModifyIndex that -cas compares with. 0 means that the entry must not exist.",
+        ),
+        *NAMESPACED_FLAGS,
+    ),
+)
+
+READ = Command(
+    usage="""
+Usage: proconsul config read [options] -kind KIND -name NAME
+
+  Prints a config entry as JSON.
+
+      $ proconsul config read -kind proxy-defaults -name global""",
+    run=_read,
+    flags=(_KIND, _NAME, *NAMESPACED_FLAGS),
+)
+
+LIST = Command(
+    usage="""
+Usage: proconsul config list [options] -kind KIND
+
+  Prints the names of all config entries of a kind.
+
+      $ proconsul config list -kind service-defaults""",
+    run=_list,
+    flags=(
+        _KIND,
+        string_flag("filter", "List only the entries that match this expression."),
+        *NAMESPACED_FLAGS,
+    ),
+)
+
+DELETE = Command(
+    usage="""
+Usage: proconsul config delete [options] -kind KIND -name NAME
+
+  Deletes a config entry.
+
+      $ proconsul config delete -kind service-defaults -name web""",
+    run=_delete,
+    flags=(
+        _KIND,
+        _NAME,
+        string_flag("filename", "A file with the entry, instead of -kind and -name."),
+        bool_flag("cas", "Delete only if the entry has not changed since -modify-index."),
+        uint_flag("modify-index", "The ModifyIndex that -cas compares with."),
+        *NAMESPACED_FLAGS,
+    ),
+)

@@ -1,0 +1,105 @@
+"""`connect expose` adds a service to an ingress gateway, and allows the gateway to call it.
+
+It follows Consul's command/connect/expose. It has nothing to do with the `expose` block of a proxy.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from proconsul.cli.client import Client
+from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.mesh.intention import Finder
+from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
+
+_KIND = "ingress-gateway"
+
+
+def _run(flags: Parsed) -> int:
+    service = _name(flags, "service", "A service name")
+    gateway = _name(flags, "ingress-gateway", "An ingress gateway service")
+    if not flags["port"]:
+        raise UsageError("A port must be provided via the -port flag.")
+    client = connect(flags)
+    entry = client.get_or_none(f"/v1/config/{_KIND}/{gateway}") or {"Kind": _KIND, "Name": gateway}
+    listener = _listener(entry, flags["port"], flags["protocol"])
+    services = {known["Name"]: known for known in listener["Services"]}
+    if service in services:
+        out(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
+    services[service] = services.get(service, {}) | {
+        "Name": service,
+        "Hosts": flags["host"] or None,
+    }
+    listener["Services"] = list(services.values())
+    with error_prefix("Error writing ingress config entry"):
+        written = client.put_json("/v1/config", entry, {"cas": entry.get("ModifyIndex", 0)})
+    if not json.loads(written):
+        raise CommandError(
+            "Ingress config entry was changed while attempting to update, please try again."
+        )
+    out(f'Successfully updated config entry for ingress service "{gateway}"')
+    with error_prefix("Error creating intention"):
+        _allow(client, gateway, service)
+    return 0
+
+
+def _name(flags: Parsed, flag: str, what: str) -> str:
+    name = str(flags[flag]).removeprefix("default/")
+    if not name:
+        raise UsageError(f"{what} must be given via the -{flag} flag.")
+    if "/" in name:
+        raise UsageError(f'-{flag}: "default" is the only namespace, so leave it out')
+    return name
+
+
+def _listener(entry: dict[str, Any], port: int, protocol: str) -> dict[str, Any]:
+    """Returns the entry's listener for a port, and adds it if there is none."""
+    listeners: dict[int, dict[str, Any]] = {
+        listener["Port"]: listener for listener in entry.get("Listeners") or ()
+    }
+    found = listeners.setdefault(port, {"Port": port, "Protocol": protocol, "Services": []})
+    if found["Protocol"].lower() != protocol.lower():
+        raise CommandError(
+            f"Listener on port {port} already configured with conflicting protocol"
+            f' "{found["Protocol"]}"'
+        )
+    entry["Listeners"] = list(listeners.values())
+    return found
+
+
+def _allow(client: Client, gateway: str, service: str) -> None:
+    """An intention with permissions stays, because replacing it would allow more than its author wanted."""
+    known, pair = Finder(client).find(gateway, service), f'"{gateway}" -> "{service}"'
+    if known is None:
+        intention = {"SourceName": gateway, "DestinationName": service, "Action": "allow"}
+        client.post("/v1/connect/intentions", json.dumps(intention).encode())
+    elif known.get("Action") != "deny":
+        out(f"Intention already exists for {pair}")
+        return
+    elif known.get("ID"):
+        client.put_json(f"/v1/connect/intentions/{known['ID']}", known | {"Action": "allow"})
+    else:
+        raise CommandError(f"the service-intentions entry of {service} denies {gateway}: edit it")
+    out(f"Successfully set up intention for {pair}")
+
+
+COMMAND = Command(
+    usage="""
+Usage: proconsul connect expose [options]
+
+  Makes a service of the mesh available at a port of an ingress gateway. It
+  updates the gateway's config entry, and sets up an intention that allows it.
+
+      $ proconsul connect expose -service web -ingress-gateway ingress -port 8080""",
+    run=_run,
+    flags=(
+        string_flag("ingress-gateway", "(Required) Service name of the ingress gateway."),
+        string_flag("service", "(Required) Name of the service to expose."),
+        int_flag("port", "(Required) Port of the gateway's listener."),
+        string_flag("protocol", "Protocol of the service: tcp, http, http2 or grpc.", "tcp"),
+        strings_flag("host", "A host name that leads to the service. May be given several times."),
+        *API_FLAGS,
+    ),
+)

@@ -1,0 +1,126 @@
+"""`operator raft skip-entry`: shows an entry in a stopped server's log, and replaces it with a no-op."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from proconsul.cli.command import Command, columnize, out
+from proconsul.cli.errors import CommandError
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
+from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
+from proconsul.domain.mesh.config_entries.messages import open_request
+from proconsul.raft.core.types import RaftError, RaftOutput
+from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
+from proconsul.raft.store import LmdbStore
+from proconsul.util.errors import WireError
+from proconsul.util.redact import HIDDEN
+from proconsul.wire.msgpack import unpack_large
+from proconsul.wire.raft import Entry, LogType, encode_entry
+
+_SECRETS = frozenset({b"Token", b"SecretID", b"PrivateKey", b"SigningKey", b"ACL"})
+_SHOWN_CHARS_MAX = 16_000
+
+
+def _run(parsed: Parsed) -> int:
+    if not parsed["data-dir"] or not parsed["index"]:
+        raise CommandError(
+            "Both -data-dir and -index are required. The server's log names the index"
+        )
+    directory = Path(parsed["data-dir"]) / "raft"
+    try:
+        if not (directory / "data.mdb").exists():
+            raise CommandError(f"There is no raft log in {directory}: check -data-dir")
+        with closing(LmdbStore(directory)) as store:
+            _skip(store, directory, parsed["index"], replace=parsed["replace"])
+    except (RaftError, OSError) as error:
+        raise CommandError(f"Error! {error}") from None
+    return 0
+
+
+def _skip(store: LmdbStore, directory: Path, index: int, *, replace: bool) -> None:
+    entry = store.get(index)
+    if entry is None:
+        raise CommandError(
+            f"This server has no entry {index}, so nothing was changed. Its log has the entries "
+            f"{store.first_index()} to {store.last_index()}"
+        )
+    out(_describe(entry))
+    if entry.type is LogType.NOOP:
+        out("The entry is already a no-op.")
+    elif not replace:
+        out("Nothing was changed. Add -replace to replace the entry with a no-op.")
+    elif entry.type is not LogType.COMMAND:
+        raise CommandError("Only a command can be replaced: check -index")
+    elif any(snapshot.meta.index >= index for snapshot in FileSnapshotStore(directory).list()[:1]):
+        raise CommandError(
+            "This server has applied the entry, and its snapshot has the result: check -index"
+        )
+    else:
+        copy = _save_copy(directory, entry)
+        later = filter(None, map(store.get, range(index + 1, store.last_index() + 1)))
+        entries = [Entry(index, entry.term, LogType.NOOP), *later]
+        store.write([RaftOutput(1, truncate_from=index, append=entries)])
+        out(f"The entry is now a no-op. A copy, which may contain secrets, is in {copy}.")
+        out("Do the same on every other server before you start any of them.")
+
+
+def _save_copy(directory: Path, entry: Entry) -> Path:
+    path = directory / f"skipped-{entry.index}-term-{entry.term}.msgpack"
+    with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(encode_entry(entry))
+        file.flush()
+        os.fsync(file.fileno())
+    sync_directory(directory)
+    return path
+
+
+def _describe(entry: Entry) -> str:
+    rows = [("Index", str(entry.index)), ("Term", str(entry.term)), ("Type", entry.type.name)]
+    if entry.type is not LogType.COMMAND or not entry.data:
+        return columnize(rows)
+    rows.append(("Size", f"{len(entry.data)} bytes"))
+    if entry.extensions:
+        return f"{columnize(rows)}\nThis is one chunk of a large command."
+    number, body = entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG, entry.data[1:]
+    name = MessageType(number).name if number in set(MessageType) else "unknown"
+    try:
+        if number in {MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS}:
+            body = open_request(body)[2]
+        content = json.dumps(_readable(unpack_large(body)), indent=2, default=repr)
+    except (WireError, RecursionError) as error:
+        content = f"Its content cannot be shown: {error}"
+    return f"{columnize([*rows, ('Command', f'{name} ({number})')])}\n{content[:_SHOWN_CHARS_MAX]}"
+
+
+def _readable(value: Any) -> Any:
+    """Returns decoded msgpack with strings for its bytes, and without tokens and private keys."""
+    if isinstance(value, dict):
+        return {
+            _readable(key): HIDDEN if key in _SECRETS and item else _readable(item)
+            for key, item in value.items()
+        }
+    if isinstance(value, list):
+        return list(map(_readable, value))
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else value
+
+
+COMMAND = Command(
+    usage="""
+Usage: proconsul operator raft skip-entry [options]
+
+  Shows an entry in the Raft log of a stopped server. With -replace, it keeps
+  a copy and replaces the entry with a no-op. This is the last resort if all
+  servers halt on the same entry. Do it on all of them, or their data differ.
+
+      $ proconsul operator raft skip-entry -data-dir=/var/lib/proconsul -index=1234""",
+    run=_run,
+    flags=(
+        string_flag("data-dir", "The data directory of the stopped server."),
+        uint_flag("index", "The index of the entry, as the server's log names it."),
+        bool_flag("replace", "Replace the entry with a no-op. Without it, nothing is changed."),
+    ),
+)

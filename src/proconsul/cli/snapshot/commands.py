@@ -1,0 +1,139 @@
+"""`snapshot save` and `restore`."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+
+from proconsul.cli.client import Client
+from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, error_prefix, os_reason
+from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
+
+_PATH = "/v1/snapshot"
+
+
+def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
+    """Adds facts about the agent to the name of the file, before its extension."""
+    with error_prefix("Error querying Consul agent"):
+        about = client.get("/v1/agent/self")
+    details = {
+        "version": about["Config"]["Version"],
+        "dc": client.settings.datacenter or about["Config"]["Datacenter"],
+        "node": about["Config"]["NodeName"],
+        "status": "leader" if about["Stats"]["consul"].get("leader") == "true" else "follower",
+    }
+    if unknown := wanted - details.keys():
+        raise CommandError(f'-append-filename has no "{min(unknown)}": use {",".join(details)}')
+    with error_prefix("Invalid file name", ValueError):
+        return path.with_stem(
+            "-".join([path.stem, *(details[key] for key in details if key in wanted)])
+        )
+
+
+def _save(parsed: Parsed) -> int:
+    from proconsul.raft.snapshot_archive import ArchiveError, read_archive
+    from proconsul.raft.snapshots import sync_directory
+
+    path = file_argument(parsed)
+    client = connect(parsed)
+    if parsed["append-filename"]:
+        path = _with_details(path, set(parsed["append-filename"].split(",")), client)
+    unverified: Path | None = None
+    try:
+        # The name is random, so that nobody can have created a link with it.
+        fd, name = tempfile.mkstemp(prefix=f"{path.name}.unverified-", dir=path.parent)
+        unverified = Path(name)
+        with open(fd, "w+b") as file:
+            with error_prefix("Error saving snapshot"):
+                headers = client.download(_PATH, file)
+            file.flush()
+            os.fsync(file.fileno())
+            file.seek(0)
+            read_archive(file, None)
+        unverified.replace(path)
+        unverified = None
+        sync_directory(path.parent)
+    except ArchiveError as error:
+        raise CommandError(f"Error verifying snapshot file: {error}") from None
+    except OSError as error:
+        reason = f"open {path}.unverified: {os_reason(error)}"
+        raise CommandError(f"Error writing unverified snapshot file: {reason}") from None
+    finally:
+        if unverified is not None:
+            unverified.unlink(missing_ok=True)
+    out(f"Saved and verified snapshot to index {headers.get('x-consul-index', '0')}")
+    return 0
+
+
+def _check_datacenter(path: Path, client: Client) -> None:
+    """Refuses a scheduled snapshot of another datacenter, which is easily picked from a shared bucket."""
+    from proconsul.domain.operator.scheduled_snapshots import parse_name
+
+    if name := parse_name(path.name):
+        with error_prefix("Error finding the agent's datacenter (-datacenter names it)"):
+            target = (
+                client.settings.datacenter or client.get("/v1/agent/self")["Config"]["Datacenter"]
+            )
+        if target != name.datacenter:
+            raise CommandError(
+                f"This snapshot is of {name.datacenter}, and would replace the data of {target}. "
+                "Choose another one, or add -force"
+            )
+
+
+def _restore(parsed: Parsed) -> int:
+    client = connect(parsed)
+    if not parsed["force"]:
+        _check_datacenter(file_argument(parsed), client)
+    with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
+        client.upload(_PATH, file, {"force": "true"} if parsed["force"] else None)
+    out("Restored snapshot")
+    return 0
+
+
+SAVE = Command(
+    usage="""
+Usage: proconsul snapshot save [options] FILE
+
+  Saves the state of the servers at one moment: keys, catalog, sessions, prepared
+  queries, intentions and ACLs. The file gets its name only after it was checked. With
+  ACLs this needs a token that may do everything, and the file contains all secrets.
+
+      $ proconsul snapshot save backup.snap
+
+  If there is no leader, any server can save it. The last writes may be missing:
+
+      $ proconsul snapshot save -stale backup.snap""",
+    run=_save,
+    flags=(
+        string_flag(
+            "append-filename", "What to add to the name of the file: any of version,dc,node,status."
+        ),
+        *API_FLAGS,
+    ),
+)
+
+RESTORE = Command(
+    usage="""
+Usage: proconsul snapshot restore [options] FILE
+
+  Replaces the state of all servers by a saved one, ACLs included. It is meant for
+  the recovery from a disaster, best into a fresh cluster. All servers should be up
+  while it runs. With ACLs it needs a token that may do everything.
+
+      $ proconsul snapshot restore backup.snap
+
+  FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.""",
+    run=_restore,
+    flags=(
+        bool_flag(
+            "force",
+            "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
+        ),
+        *STORE_FLAGS,
+        *API_FLAGS,
+    ),
+)

@@ -1,0 +1,120 @@
+"""`snapshot status` and `snapshot list`: the state of scheduled snapshots, and their files."""
+
+from __future__ import annotations
+
+import json
+
+from proconsul.cli.command import (
+    API_FLAGS,
+    FORMAT_FLAG,
+    Command,
+    columnize,
+    connect,
+    err,
+    out,
+    wants_json,
+)
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.snapshot.sources import STORE_FLAGS, locate
+from proconsul.config.goflags import Parsed
+from proconsul.util.goduration import format_duration
+
+
+def _status(parsed: Parsed) -> int:
+    if parsed.args:
+        raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")
+    with error_prefix("Error querying the servers"):
+        overview = connect(parsed).get("/v1/internal/federation/servers")
+    advice = [
+        (item["Cause"], f"{item['Reason'].rstrip('.')}. {item['Remedy']}")
+        for item in overview["Advice"]
+    ]
+    if overview["View"] != "live":
+        raise CommandError("\n".join(text for _, text in advice))
+    if not (report := overview.get("Snapshots")):
+        raise CommandError(
+            f"No server of {overview['Datacenter']} reports scheduled snapshots. Add snapshot_agent to "
+            "their configuration, and reload them (docs/how-to/snapshots.md)"
+        )
+    rows = [
+        ("Location", report["Location"]),
+        ("Interval", format_duration(report["IntervalSeconds"])),
+        ("Retain", str(report["Retain"] or "all")),
+        ("Last good", last["Location"] if (last := report["Last"]) else "none"),
+    ]
+    if last:
+        age = format_duration(report["AgeSeconds"])
+        rows.append(("Taken", f"{last['Time']} ({age} ago) by {last['Node']}"))
+    out(columnize(rows))
+    problems = [text for cause, text in advice if cause.startswith("snapshots-")]
+    for text in problems:
+        err(text)
+    return 1 if problems or not last else 0
+
+
+def _list(parsed: Parsed) -> int:
+    from proconsul.server.scheduled_snapshots.stores import StoreError
+    from proconsul.server.scheduled_snapshots.worker import open_store
+
+    as_json = wants_json(parsed)
+    if len(parsed.args) > 1:
+        raise UsageError(f"Too many arguments (expected at most 1, got {len(parsed.args)})")
+    schedule = locate(parsed, "".join(parsed.args))
+    try:
+        sizes = open_store(schedule).sizes()
+    except StoreError as error:  # the remedies of a directory are meant for a server
+        problem = error if schedule.s3 else error.reason
+        raise CommandError(f"Error listing snapshots: {problem}") from None
+    rows = [
+        {
+            "Time": f"{name.taken:%Y-%m-%dT%H:%M:%SZ}",
+            "Datacenter": name.datacenter,
+            "Series": name.series,
+            "Index": name.raft_index,
+            "Bytes": size,
+            "Location": f"{schedule.location}/{name.file}",
+        }
+        for name, size in sorted(sizes.items())
+    ]
+    if as_json:
+        out(json.dumps(rows, indent=4))
+    elif rows:
+        out(columnize([list(rows[0]), *([str(cell) for cell in row.values()] for row in rows)]))
+    elif schedule.s3:
+        err(f"No snapshots in {schedule.location}. The servers' default prefix is consul-snapshot.")
+    else:
+        err(f"No snapshots in {schedule.location}. A server writes them only while it leads.")
+    clusters = {(name.datacenter, name.series) for name in sizes}
+    if len(clusters) > len(dict(clusters)):
+        err("A datacenter has several series. A rebuilt cluster starts a new one, at first empty.")
+    return 0
+
+
+STATUS = Command(
+    usage="""
+Usage: proconsul snapshot status [options]
+
+  Shows the schedule of a datacenter's snapshots, and where the last good one is.
+  Exits with 1 if there is none, if it is overdue, or if the last attempt failed.
+  With ACLs it needs operator:read.
+
+      $ proconsul snapshot status""",
+    run=_status,
+    flags=tuple(flag for flag in API_FLAGS if flag.name != "stale"),
+)
+
+LIST = Command(
+    usage="""
+Usage: proconsul snapshot list [options] [DIRECTORY | s3://BUCKET/PREFIX]
+
+  Lists scheduled snapshots, the newest last. No agent is needed. On a server, the
+  location and the keys for S3 come from the configuration:
+
+      $ proconsul snapshot list
+
+  Elsewhere, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and name the location:
+
+      $ proconsul snapshot list -aws-s3-region eu-west-1 s3://backups/consul-snapshot""",
+    run=_list,
+    flags=(FORMAT_FLAG, *STORE_FLAGS),
+)

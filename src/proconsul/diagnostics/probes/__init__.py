@@ -1,1 +1,0 @@
-"""Combines the reports of all datacenters. docs/federation-api.md describes the results."""

@@ -1,0 +1,1 @@
+"""Nodes, services and checks, and their validation."""

@@ -1,0 +1,615 @@
+"""Nodes, services and checks in the catalog (`agent/structs/structs.go`).
+
+Their fields also declare their forms in JSON, configuration files and filters (`domain.fields`).
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import Annotated, Any
+
+from msgspec import UNSET, UnsetType, field
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.catalog.access_logs import AccessLogs
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.codec.json_view import DurationString
+from proconsul.domain.fields import RAFT_INDEXES, Field, Kept, Tag, untagged, with_fields
+from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.util.gocase import go_lower
+
+META_WAN_FEDERATION = "consul-wan-federation"
+CONSUL_SERVICE = "consul"
+"""The name and ID of the service that the leader registers for every server."""
+SERF_CHECK_ID = "serfHealth"
+SERF_CHECK_NAME = "Serf Health Status"
+SERF_ALIVE_OUTPUT = "Agent alive and reachable"
+SERF_FAILED_OUTPUT = "Agent not live or unreachable"
+NODE_MAINTENANCE = "_node_maintenance"
+SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+
+PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
+ANY_STATE = "any"
+HEALTH_STATES = frozenset({PASSING, WARNING, CRITICAL})
+
+TYPICAL = ""
+CONNECT_PROXY = "connect-proxy"
+MESH_GATEWAY = "mesh-gateway"
+TERMINATING_GATEWAY = "terminating-gateway"
+INGRESS_GATEWAY = "ingress-gateway"
+GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
+
+DIRECT, TRANSPARENT = "direct", "transparent"
+STRICT, PERMISSIVE = "strict", "permissive"
+OUTBOUND_PORT = 15001
+
+_LATER = Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
+
+
+def is_reserved_check(check_id: str, service_id: str) -> bool:
+    """Returns True if a check's ID is reserved for the node, or for another service than `service_id`."""
+    name = go_lower(check_id)
+    if name.startswith(SERVICE_MAINTENANCE_PREFIX):
+        return name != go_lower(f"{SERVICE_MAINTENANCE_PREFIX}{service_id}")
+    return name in {SERF_CHECK_ID.lower(), NODE_MAINTENANCE}
+
+
+class Locality(GoStruct, frozen=True, gc=False):
+    """Where a node or an instance runs. As in Consul's community edition, it does not affect routing."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    region: str = ""
+    zone: str = ""
+
+
+class Node(GoStruct, frozen=True, gc=False):
+    """A node in the catalog. `id` is a UUID or empty."""
+
+    id: str = ""
+    node: str = ""
+    address: str = ""
+    datacenter: str = ""
+    tagged_addresses: dict[str, str] | None = None
+    meta: dict[str, str] | None = None
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+    locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
+    peer_name: Kept[str] = UNSET
+
+    def best_address(self, *, wan: bool) -> str:
+        """Returns the node's address. With `wan`, it is the one for other datacenters."""
+        if wan and self.tagged_addresses:
+            return self.tagged_addresses.get("wan", self.address)
+        return self.address
+
+
+class ServiceAddress(GoStruct, frozen=True, gc=False):
+    address: str = ""
+    port: Int64 = 0
+
+
+class ServicePort(GoStruct, frozen=True, gc=False):
+    """One of the named ports of an instance."""
+
+    name: str = ""
+    port: Int64 = 0
+    default: bool = False
+
+
+class Weights(GoStruct, frozen=True, gc=False):
+    """DNS weights by health. Both are at most 65535, and `passing` is at least 1."""
+
+    passing: Int64 = 0
+    warning: Int64 = 0
+
+    def is_valid(self) -> bool:
+        return 1 <= self.passing <= 65535 and 0 <= self.warning <= 65535
+
+
+DEFAULT_WEIGHTS = Weights(passing=1, warning=1)
+
+
+class MeshGatewayConfig(GoStruct, frozen=True, gc=False):
+    """The mode in which upstream traffic leaves: "", `none`, `local` or `remote`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    mode: str = ""
+
+
+class Upstream(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.SNAKE_CASE
+
+    destination_type: str = ""
+    destination_namespace: Annotated[str, Tag.OMIT_EMPTY] = ""
+    destination_name: str = ""
+    datacenter: str = ""
+    local_bind_address: Annotated[str, Tag.OMIT_EMPTY] = ""
+    local_bind_port: Int64 = 0
+    config: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
+    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
+    ingress_hosts: Annotated[list[str] | None, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER] = None
+    local_bind_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
+    local_bind_socket_mode: Annotated[str | UnsetType, _LATER] = UNSET
+    """The permissions of the socket's file, as an octal number."""
+    destination_partition: Kept[str] = UNSET
+    destination_peer: Kept[str] = UNSET
+    centrally_configured: Kept[bool] = UNSET
+
+
+class ExposePath(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    listener_port: Int64 = 0
+    path: str = ""
+    local_path_port: Int64 = 0
+    protocol: str = ""
+    parsed_from_check: Annotated[bool, Tag.KEEP_EMPTY | Tag.NO_CONFIG] = False
+
+
+class ExposeConfig(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    checks: bool = False
+    paths: list[ExposePath] | None = None
+
+
+class TransparentProxyConfig(GoStruct, frozen=True, gc=False):
+    """The settings of a proxy whose mode is `transparent`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    outbound_listener_port: Int64 = 0
+    """0 stands for `OUTBOUND_PORT`."""
+    dialed_directly: bool = False
+
+
+class EnvoyExtension(GoStruct, frozen=True, gc=False):
+    """A filter that Consul's agents add to their proxies."""
+
+    name: str = ""
+    required: bool = False
+    arguments: dict[str, Any] | None = None
+    consul_version: str = ""
+    envoy_version: str = ""
+
+
+class PeerMeta(GoStruct, frozen=True, gc=False):
+    """How Consul's proxies reach a service that was imported from a peer."""
+
+    sni: list[str] | None = field(default=None, name="SNI")
+    spiffe_id: list[str] | None = None
+    protocol: str = ""
+
+
+class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
+    """The settings with which a proxy or gateway was registered. The catalog does not interpret `config`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    destination_service_name: str = ""
+    destination_service_id: str = ""
+    local_service_address: str = ""
+    local_service_port: Int64 = 0
+    config: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
+    upstreams: list[Upstream] | None = None
+    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
+    expose: ExposeConfig = ExposeConfig()
+    local_service_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
+    access_logs: Annotated[AccessLogs | UnsetType | None, _LATER | Tag.BY_VALUE] = UNSET
+    mode: Annotated[str | UnsetType, _LATER] = UNSET
+    transparent_proxy: Annotated[
+        TransparentProxyConfig | UnsetType | None, _LATER | Tag.BY_VALUE
+    ] = UNSET
+    mutual_tls_mode: Kept[str] = UNSET
+    envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
+
+
+class ServiceConnect(GoStruct, frozen=True, gc=False):
+    """`sidecar_service` is a definition that only agents use. In the catalog it is a `ServiceBody`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    native: bool = False
+    sidecar_service: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
+    peer_meta: Kept[PeerMeta] = UNSET
+
+
+def _same_free_form(mine: ConnectProxyConfig, theirs: ConnectProxyConfig) -> bool:
+    """Returns True if equal values also have equal types, as Go's `reflect.DeepEqual` requires."""
+    if not (mine.config or mine.upstreams or mine.envoy_extensions):
+        return True
+    return _same_types(_free_form(mine), _free_form(theirs))
+
+
+def _free_form(proxy: ConnectProxyConfig) -> list[object]:
+    return [
+        proxy.config,
+        *(upstream.config for upstream in proxy.upstreams or ()),
+        *(extension.arguments for extension in proxy.envoy_extensions or ()),
+    ]
+
+
+def _same_types(mine: object, theirs: object) -> bool:
+    """Compares without recursion, because this runs while the log is applied, where nothing may fail."""
+    pairs = [(mine, theirs)]
+    while pairs:
+        left, right = pairs.pop()
+        if type(left) is not type(right):
+            return False
+        if isinstance(left, dict) and isinstance(right, dict):
+            pairs += [(value, right[key]) for key, value in left.items()]
+        elif isinstance(left, list) and isinstance(right, list):
+            pairs += zip(left, right, strict=True)
+    return True
+
+
+class NodeService(GoStruct, frozen=True, gc=False):
+    """A service instance, as an agent or a client of the catalog registers it."""
+
+    kind: Annotated[str, Tag.OMIT_EMPTY] = ""
+    id: str = ""
+    service: Annotated[str, Tag.NO_CONFIG] = ""
+    """Definitions call it `name`."""
+    tags: Annotated[list[str] | None, Tag.NEVER_NULL | Tag.SIDECAR_INHERITS] = None
+    address: Annotated[str, Tag.SIDECAR_INHERITS] = ""
+    tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
+    meta: Annotated[dict[str, str] | None, Tag.SIDECAR_INHERITS] = None
+    port: Int64 = 0
+    ports: Annotated[list[ServicePort] | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16] = UNSET
+    weights: Weights | None = None
+    enable_tag_override: bool = False
+    socket_path: Annotated[str | UnsetType, _LATER] = UNSET
+    locality: Annotated[Locality | UnsetType | None, _LATER | Tag.SIDECAR_INHERITS] = UNSET
+    proxy: ConnectProxyConfig = ConnectProxyConfig()
+    connect: Annotated[ServiceConnect, Tag.NO_TXN] = ServiceConnect()
+    locally_registered_as_sidecar: Annotated[
+        bool, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER | Tag.NO_COMPARE | Tag.NO_TXN
+    ] = False
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+    peer_name: Kept[str] = UNSET
+
+    @override
+    def is_same(self, other: NodeService) -> bool:
+        return super().is_same(other) and _same_free_form(self.proxy, other.proxy)
+
+    @property
+    def is_gateway(self) -> bool:
+        return self.kind in GATEWAY_KINDS
+
+    def with_default_port(self) -> NodeService:
+        """Fills in `port` with the default one of `ports`, or the first, for callers that know only one."""
+        if self.port or not self.ports:
+            return self
+        return replace(self, port=max(self.ports, key=attrgetter("default")).port)
+
+    def named_port(self, name: str) -> int:
+        """Returns the port of this name, which is in lower case, or 0."""
+        return next((row.port for row in self.ports or () if row.name.lower() == name), 0)
+
+    def best_address(self, *, wan: bool) -> tuple[str, int]:
+        """Returns the instance's own address ("" if it has none) and port."""
+        if wan and self.tagged_addresses:
+            tagged = self.tagged_addresses.get("wan")
+            if tagged is not None:
+                return tagged.address, tagged.port or self.port
+        return self.address, self.port
+
+
+def mesh_name(service: NodeService) -> str:
+    """The service that this instance represents in the mesh, or ""."""
+    if service.kind == CONNECT_PROXY:
+        return service.proxy.destination_service_name
+    return service.service if service.connect.native else ""
+
+
+def connect_target(service: NodeService) -> str:
+    """The service (lower case) that this instance represents in the mesh, or ""."""
+    return go_lower(mesh_name(service))
+
+
+_COPIED_FIELDS = [
+    field
+    for field in untagged(NodeService, Tag.NO_JSON)
+    if Tag.KEPT not in field.tags
+    and field.name
+    not in {"kind", "id", "service", "tags", "address", "tagged_addresses", "weights", "meta"}
+]
+"""The fields of a service whose form and order are the same in `ServiceNode`."""
+_copied_values = attrgetter(*(field.name for field in _COPIED_FIELDS))
+
+
+def _prefixed(field: Field) -> Field:
+    if field.name in RAFT_INDEXES:
+        return field
+    return field._replace(name=f"service_{field.name}", encode_name=f"Service{field.encode_name}")
+
+
+@with_fields([_prefixed(field) for field in _COPIED_FIELDS])
+class ServiceNode(GoStruct, frozen=True, gc=False):
+    """A service instance and its node in one struct, for `Catalog.ServiceNodes`.
+
+    The other fields of `NodeService` follow those below, with the prefix `service_`.
+    """
+
+    id: str = ""
+    node: str = ""
+    address: str = ""
+    datacenter: str = ""
+    tagged_addresses: dict[str, str] | None = None
+    node_meta: dict[str, str] | None = None
+    service_kind: str = ""
+    service_id: str = ""
+    service_name: str = ""
+    service_tags: Annotated[list[str] | None, Tag.NEVER_NULL] = None
+    service_address: str = ""
+    service_tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
+    service_weights: Weights = Weights()
+    service_meta: Annotated[dict[str, str] | None, Tag.NEVER_NULL] = None
+
+
+def service_node(node: Node, service: NodeService) -> ServiceNode:
+    """Joins an instance with its node."""
+    return ServiceNode(
+        node.id,
+        node.node,
+        node.address,
+        node.datacenter,
+        node.tagged_addresses,
+        node.meta,
+        service.kind,
+        service.id,
+        service.service,
+        service.tags or [],
+        service.address,
+        service.tagged_addresses or None,
+        service.weights or Weights(),
+        service.meta or {},
+        *_copied_values(service),
+    )
+
+
+class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
+    """Describes how a check runs."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    http: str = ""
+    tls_skip_verify: bool = False
+    header: dict[str, list[str] | None] | None = None
+    method: str = ""
+    body: str = ""
+    tcp: str = ""
+    interval_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    output_max_size: Annotated[Uint64, Tag.JSON_FIRST] = 0
+    timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    deregister_critical_service_after_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    script_args: list[str] | None = None
+    docker_container_id: str = ""
+    shell: str = ""
+    grpc: str = ""
+    grpc_use_tls: bool = field(default=False, name="GRPCUseTLS")
+    alias_node: str = ""
+    alias_service: str = ""
+    ttl_ns: Int64 = 0
+    tls_server_name: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    disable_redirects: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    tcp_use_tls: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+        default=UNSET, name="TCPUseTLS"
+    )
+    udp: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    h2ping: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = field(default=UNSET, name="H2PING")
+    h2ping_use_tls: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+        default=UNSET, name="H2PingUseTLS"
+    )
+    os_service: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+        default=UNSET, name="OSService"
+    )
+
+    @property
+    def kind(self) -> str:
+        """The check's type, which Consul derives from the fields: `grpc`, `http`, and so on, or ""."""
+        every = self.interval_ns > 0
+        if every and (self.grpc or self.http):
+            return "grpc" if self.grpc else "http"
+        if self.ttl_ns > 0:
+            return "ttl"
+        if every and self.tcp:
+            return "tcp"
+        if self.alias_node or self.alias_service:
+            return "alias"
+        if self.script_args:
+            return "docker" if self.docker_container_id and every else "script"
+        later = (kind for kind in ("udp", "h2ping", "os_service") if every and getattr(self, kind))
+        return next(later, "")
+
+
+class HealthCheck(GoStruct, frozen=True, gc=False):
+    """A check of a node, or of a service if `service_id` is set."""
+
+    node: str = ""
+    check_id: str = ""
+    name: str = ""
+    status: str = ""
+    notes: str = ""
+    output: str = ""
+    service_id: str = ""
+    service_name: str = ""
+    service_tags: Annotated[list[str] | None, Tag.NEVER_NULL] = None
+    type: Annotated[str, Tag.NO_COMPARE] = ""
+    definition: Annotated[HealthCheckDefinition, Tag.NO_FILTER] = HealthCheckDefinition()
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+    peer_name: Kept[str] = UNSET
+    interval: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
+    timeout: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
+    exposed_port: Annotated[Int64 | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
+
+
+class CheckServiceNode(GoStruct, frozen=True, gc=False):
+    """A service instance with its node and its checks, including the node's."""
+
+    node: Node = Node()
+    service: NodeService = NodeService()
+    checks: Annotated[list[HealthCheck] | None, Tag.NEVER_NULL] = None
+
+    def best_address(self, *, wan: bool) -> tuple[str, int]:
+        """Returns the address and port of the instance. Without its own address, it has its node's."""
+        address, port = self.service.best_address(wan=wan)
+        return address or self.node.best_address(wan=wan), port
+
+    @property
+    def is_passing(self) -> bool:
+        return all(check.status == PASSING for check in self.checks or ())
+
+    @property
+    def is_critical(self) -> bool:
+        return any(check.status == CRITICAL for check in self.checks or ())
+
+
+class NodeInfo(GoStruct, frozen=True, gc=False):
+    """A node with its services and checks, for the internal endpoints."""
+
+    id: str = ""
+    node: str = ""
+    address: str = ""
+    tagged_addresses: dict[str, str] | None = None
+    meta: dict[str, str] | None = None
+    services: list[NodeService] | None = None
+    checks: list[HealthCheck] | None = None
+
+
+class NodeServices(GoStruct, frozen=True, gc=False):
+    node: Node | None = None
+    services: dict[str, NodeService] | None = None
+
+
+class NodeServiceList(GoStruct, frozen=True, gc=False):
+    node: Node | None = None
+    services: list[NodeService] | None = None
+
+
+class ServiceName(GoStruct, frozen=True, gc=False):
+    name: str = ""
+
+
+class RegisterRequest(WriteRequest, frozen=True, gc=False):
+    """Registers a node, and optionally a service and checks. It is also a record in snapshots."""
+
+    datacenter: str = ""
+    id: str = ""
+    node: str = ""
+    address: str = ""
+    tagged_addresses: dict[str, str] | None = None
+    node_meta: dict[str, str] | None = None
+    service: NodeService | None = None
+    check: HealthCheck | None = None
+    checks: list[HealthCheck] | None = None
+    skip_node_update: bool = False
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+    locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
+    peer_name: Kept[str] = UNSET
+
+    def changes_node(self, node: Node | None) -> bool:
+        """Returns True if the request would change the row of the node itself."""
+        if node is None:
+            return True
+        if self.skip_node_update:
+            return False
+        return not self.as_node().is_same(node)
+
+    def as_node(self) -> Node:
+        return Node(
+            id=self.id,
+            node=self.node,
+            address=self.address,
+            datacenter=self.datacenter,
+            tagged_addresses=self.tagged_addresses,
+            meta=self.node_meta,
+            locality=self.locality or UNSET,
+            peer_name=self.peer_name or UNSET,
+            create_index=self.create_index,
+            modify_index=self.modify_index,
+        )
+
+
+class DeregisterRequest(WriteRequest, frozen=True, gc=False):
+    """Removes a service, or else a check, or else the whole node."""
+
+    datacenter: str = ""
+    node: str = ""
+    service_id: str = ""
+    check_id: str = ""
+    peer_name: Kept[str] = UNSET
+
+
+class IndexedNodes(QueryMeta, frozen=True, gc=False):
+    nodes: list[Node] | None = None
+
+
+class IndexedServices(QueryMeta, frozen=True, gc=False):
+    services: dict[str, list[str]] | None = None
+
+
+class IndexedServiceList(QueryMeta, frozen=True, gc=False):
+    services: list[ServiceName] | None = None
+
+
+class IndexedServiceNodes(QueryMeta, frozen=True, gc=False):
+    service_nodes: list[ServiceNode] | None = None
+
+
+class IndexedNodeServices(QueryMeta, frozen=True, gc=False):
+    node_services: NodeServices | None = None
+
+
+class IndexedNodeServiceList(QueryMeta, frozen=True, gc=False):
+    node_services: NodeServiceList = NodeServiceList()
+
+
+class IndexedHealthChecks(QueryMeta, frozen=True, gc=False):
+    health_checks: list[HealthCheck] | None = None
+
+
+class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
+    nodes: list[CheckServiceNode] | None = None
+    failover: list[Neighbor] | UnsetType = UNSET
+    """For `with_failover`, unless an instance is passing: the datacenters to ask next."""
+
+
+class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
+    """The response of `Internal.ServiceDump`."""
+
+    versions: dict[str, tuple[int, int]] | None = None
+    """With `mesh_since`: the index and the number of instances of each service, changed or not."""
+    gateways: list[Any] | UnsetType | None = UNSET
+    """The `GatewayService` rows, for the user interface of today's Consul."""
+
+
+class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
+    datacenter_nodes: dict[str, list[CheckServiceNode] | None] | None = None
+
+
+class IndexedNodeDump(QueryMeta, frozen=True, gc=False):
+    dump: list[NodeInfo] | None = None
+
+
+def is_large_row(row: object) -> bool:
+    """Returns True if the lists in a row of a response must be encoded in batches.
+
+    Each check repeats the tags of its service, so a registration of a megabyte can yield a row of 32 MiB.
+    """
+    if type(row) is NodeInfo and len(row.services or ()) > 16:
+        return True
+    checks = getattr(row, "checks", None) or ()
+    if len(checks) > 2:
+        for check in checks[:16]:
+            tags = getattr(check, "service_tags", None)
+            if tags and (len(tags) > 1024 or len("".join(tags)) > 65536):
+                return True
+    return len(checks) > 16

@@ -1,0 +1,1 @@
+"""Converts structs to JSON, and decodes large or partly unknown messages."""

@@ -1,0 +1,1 @@
+"""Invitations, the agents' CA, and what a new machine receives."""

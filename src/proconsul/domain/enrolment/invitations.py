@@ -1,0 +1,161 @@
+"""Invitations: the line that an operator passes on, the record that the primary keeps, and their RPCs.
+
+ADR 20 has the threat model. The line follows kubeadm's bootstrap tokens: a secret and a hash of the CA.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+import zlib
+from typing import Self
+
+import msgspec
+from typing_extensions import override
+
+from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.enrolment.machines import ROLES, Applicant, Machine
+from proconsul.domain.errors import DomainError
+from proconsul.domain.options import WriteRequest
+from proconsul.util.address import Address
+
+LINE_PREFIX = "proconsul1_"
+ID_CHARS = 12
+HOUR_NS = 3600 * 10**9
+USES_MAX = 500
+"""Each use rewrites the record, which lists all uses."""
+SERVERS_MAX, TTL_HOURS_MAX = 9, 720
+OPEN, USED, EXPIRED, REVOKED, VOID = "open", "used", "expired", "revoked", "void"
+
+
+class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
+    """The content of the line. Only `secret` gives access, and servers trust no other field."""
+
+    secret: str
+    pins: tuple[bytes, ...]
+    """The SHA-256 hashes of the root certificates that were trusted when the invitation was created."""
+    datacenter: str
+    domain: str
+    roles: tuple[str, ...]
+    primary_datacenter: str
+    gateways: tuple[Address, ...]
+    """The WAN addresses of the primary's gateways."""
+    servers: tuple[Address, ...]
+    """The LAN addresses of the servers of `datacenter`."""
+
+    def encode(self) -> str:
+        """Returns the line, which needs no quotes in a shell."""
+        packed = msgspec.msgpack.encode(self)
+        checked = packed + zlib.crc32(packed).to_bytes(4)
+        return LINE_PREFIX + base64.urlsafe_b64encode(checked).decode().rstrip("=")
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Decodes a line, ignoring white space. Raises `DomainError`, which never quotes the line."""
+        text = "".join(text.split())
+        try:
+            checked = base64.urlsafe_b64decode(text.removeprefix(LINE_PREFIX) + "==")
+            line = msgspec.msgpack.decode(checked[:-4], type=prepared(cls))
+        except (ValueError, msgspec.DecodeError, RecursionError):
+            line = None
+        if line is None or line.encode() != text:
+            raise DomainError(
+                "the invitation is damaged or incomplete: copy the whole line that"
+                f" `proconsul federation invite` printed, which begins with {LINE_PREFIX}"
+            )
+        return line
+
+    @override
+    def __repr__(self) -> str:
+        return f"InvitationLine(id={hash_secret(self.secret)[:ID_CHARS]})"
+
+
+def hash_secret(secret: str) -> str:
+    """Returns the stored form of a secret. Secrets have 256 random bits, so they need no slow hash."""
+    return hashlib.sha256(secret.encode(errors="replace")).hexdigest()
+
+
+class Invitation(msgspec.Struct, frozen=True):
+    """An invitation as the primary stores it."""
+
+    secret_hash: str
+    datacenter: str
+    roles: tuple[str, ...]
+    uses_max: int
+    servers: int
+    """The number of servers with which the datacenter starts; 0 if it has started already."""
+    expires_ns: int
+    pins: tuple[bytes, ...]
+    epoch: int
+    """Of the primary that created it."""
+    is_revoked: bool = False
+    uses: tuple[Machine, ...] = ()
+    """`len(uses) <= uses_max`"""
+
+    @property
+    def id(self) -> str:
+        return self.secret_hash[:ID_CHARS]
+
+
+class InvitationSummary(GoStruct, frozen=True, gc=False):
+    """An invitation as operators see it."""
+
+    id: str
+    datacenter: str
+    roles: tuple[str, ...]
+    uses: int
+    servers: int
+    nodes: tuple[str, ...]
+    expires: str
+    """In RFC 3339."""
+    status: str
+
+
+class InviteRequest(WriteRequest, frozen=True, gc=False):
+    """Creates an invitation to the datacenter `target`. Unset fields get their defaults."""
+
+    datacenter: str = ""
+    target: str = ""
+    roles: tuple[str, ...] = ()
+    uses: int | None = None
+    servers: int | None = None
+    ttl_ns: int | None = None
+
+    def validate(self) -> None:
+        """Raises `DomainError` for a value that no invitation may have."""
+        if not re.fullmatch(r"[a-z0-9_-]{1,63}", self.target):
+            raise DomainError(
+                "the datacenter needs a name of 1 to 63 lower-case letters, digits, - and _"
+            )
+        if not set(self.roles) <= set(ROLES):
+            raise DomainError(f"each role must be one of {', '.join(ROLES)}")
+        if self.uses is not None and not 0 < self.uses <= USES_MAX:
+            raise DomainError(f"the number of uses must be between 1 and {USES_MAX}")
+        if self.servers is not None and not 0 < self.servers <= SERVERS_MAX:
+            raise DomainError(f"the number of servers must be between 1 and {SERVERS_MAX}")
+        if self.ttl_ns is not None and not 0 < self.ttl_ns <= TTL_HOURS_MAX * HOUR_NS:
+            raise DomainError(f"the lifetime must be positive, and at most {TTL_HOURS_MAX}h")
+
+
+class InviteResponse(GoStruct, frozen=True, gc=False):
+    invitation: InvitationSummary
+    line: str
+    warnings: tuple[str, ...] = ()
+
+
+class InvitationList(GoStruct, frozen=True, gc=False):
+    invitations: tuple[InvitationSummary, ...] = ()
+
+
+class RevokeRequest(WriteRequest, frozen=True, gc=False):
+    datacenter: str = ""
+    id: str = ""
+
+
+class RedeemRequest(GoStruct, frozen=True, gc=False):
+    """Enrols a machine. The invitation decides in which datacenter; `datacenter` only routes the call."""
+
+    secret: str = ""
+    applicant: Applicant = Applicant()
+    datacenter: str = ""

@@ -1,0 +1,161 @@
+"""What a new machine asks for and what it receives, and the permissions of its tokens (ADR 20).
+
+Nothing here depends on how the machine was authorised. `domain.enrolment.invitations` is one way to do that.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Collection
+
+from typing_extensions import override
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.errors import DomainError
+from proconsul.domain.options import QueryOptions
+from proconsul.util.address import Address
+
+SERVER, GATEWAY, CLIENT = ROLES = ("server", "gateway", "client")
+AGENT, DNS, REPLICATION = "agent", "dns", "replication"
+TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY)
+GATEWAY_SERVICE = "mesh-gateway"
+"""The service that a gateway's token may register."""
+
+_READ_CATALOG = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
+POLICY_RULES = {
+    DNS: _READ_CATALOG + 'query_prefix "" { policy = "read" }\n',
+    GATEWAY: _READ_CATALOG + f'service "{GATEWAY_SERVICE}" {{ policy = "write" }}\n',
+    REPLICATION: (
+        'acl = "write"\noperator = "write"\n'
+        'service_prefix "" { policy = "read", intentions = "read" }\n'
+    ),
+}
+"""By kind of token. An agent token has a node identity instead of a policy."""
+
+REFUSED = "enrolment refused: "
+NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+
+
+class EnrolmentRefusedError(DomainError):
+    """Repeating the request would not help. The prefix of the message says so across RPC."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(REFUSED + reason)
+
+
+class Applicant(GoStruct, frozen=True, gc=False):
+    """A machine that asks to be enrolled."""
+
+    node: str = ""
+    roles: tuple[str, ...] = ()
+    """Usually one. A server may also be a gateway."""
+    address: Address = ("", 0)
+    """The IP address and the port of its LAN gossip."""
+    csr: str = ""
+    """A certificate signing request in PEM. Only its key counts."""
+
+    def validate(self) -> None:
+        """Raises `EnrolmentRefusedError` for an invalid name, role or address."""
+        if not NODE_NAME.fullmatch(self.node):
+            raise EnrolmentRefusedError(
+                f"the node name {self.node[:70]!r} must have 1 to 63 lower-case letters, digits and"
+                " inner dashes"
+            )
+        if not self.roles or len(set(self.roles).intersection(ROLES)) != len(self.roles):
+            raise EnrolmentRefusedError(f"the role must be one of {', '.join(ROLES)}")
+        if not _is_unicast(self.address):
+            raise EnrolmentRefusedError(
+                "the machine needs an IP address and a port at which other agents can reach it"
+            )
+
+
+def _is_unicast(address: Address) -> bool:
+    host, port = address
+    try:
+        ip = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    # The zone of an IPv6 address may be any string, and would reach the files of other machines.
+    return 0 < port < 1 << 16 and not (ip.is_unspecified or ip.is_multicast or "%" in host)
+
+
+class Enrolment(GoStruct, frozen=True, gc=False):
+    """Everything that a new machine needs to start its agent, except for its own private key."""
+
+    datacenter: str
+    domain: str
+    primary_datacenter: str
+    primary_gateways: tuple[str, ...]
+    """As `host:port`."""
+    certificate: str
+    """The machine's certificate and its intermediates, in PEM."""
+    roots: tuple[str, ...]
+    """The trust bundle, in PEM."""
+    gossip_keys: tuple[str, ...]
+    """In base64. The first one encrypts."""
+    retry_join: tuple[str, ...]
+    """The LAN gossip addresses of the datacenter's other servers, or of its other machines while it has no
+    server. Empty for the first machine, which the later ones join."""
+    bootstrap_expect: int
+    """0 unless the machine is one of the servers that found a new datacenter."""
+    tokens: dict[str, str]
+    """Secrets by kind."""
+
+    @override
+    def __repr__(self) -> str:
+        return f"Enrolment(datacenter={self.datacenter!r})"
+
+
+def token_kinds(roles: Collection[str]) -> list[str]:
+    """Returns the kinds of tokens that a machine with these roles gets."""
+    by_role = {SERVER: REPLICATION, GATEWAY: GATEWAY}
+    return [AGENT, DNS, *(kind for role, kind in by_role.items() if role in roles)]
+
+
+class Machine(GoStruct, frozen=True, gc=False):
+    """A machine that has been admitted."""
+
+    node: str
+    roles: tuple[str, ...]
+    key_hash: str
+    address: Address
+    accessor_id: str
+    """Of its agent token. The machine holds its name for as long as this token exists."""
+    bootstrap_expect: int
+    predecessors: tuple[str, ...]
+    """The IDs of the dead nodes that had its name."""
+    revoked_s: int = 0
+    """`Site.revoked_s` at its enrolment. That revocation concerned a predecessor."""
+
+
+class SiteRequest(QueryOptions, frozen=True, gc=False):
+    """Asks a datacenter about its LAN pool, and whether the name `node` is in use."""
+
+    datacenter: str = ""
+    node: str = ""
+
+
+class NameHolder(GoStruct, frozen=True, gc=False):
+    """A node that has the requested name, in any letter case."""
+
+    node_id: str
+    is_alive: bool
+    is_server: bool
+
+
+class Site(GoStruct, frozen=True, gc=False):
+    """The datacenter that a machine joins."""
+
+    datacenter: str
+    gossip_keys: tuple[str, ...]
+    rpc_addresses: tuple[Address, ...]
+    gossip_addresses: tuple[Address, ...]
+    """Like `rpc_addresses`, those of its servers."""
+    holders: tuple[NameHolder, ...]
+    has_started: bool = True
+    """False if it has never had a leader."""
+    problem: str = ""
+    """Why its leader did not answer. The other fields are incomplete then."""
+    revoked_s: int = 0
+    """The Unix time at which the agent with the requested name was revoked; 0 if it is not."""

@@ -1,0 +1,1 @@
+"""Federation states, server names, and the roles of datacenters."""

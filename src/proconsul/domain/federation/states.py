@@ -1,0 +1,115 @@
+"""WAN federation states (`agent/structs/federation_state.go`)."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Raw
+
+from proconsul.domain.base import GoStruct, Uint64, bytes_of, raw_bytes
+from proconsul.domain.catalog.types import CheckServiceNode, HealthCheck
+from proconsul.domain.fields import Tag
+from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
+from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
+
+FEDERATION_UPSERT = "upsert"
+FEDERATION_DELETE = "delete"
+
+ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
+
+
+def raw_time(unix_ns: int) -> Raw:
+    """Returns a time field for Unix nanoseconds."""
+    return raw_bytes(encode_time(unix_ns))
+
+
+class FederationState(GoStruct, frozen=True, gc=False):
+    """The mesh gateways of one datacenter, which all datacenters know. There is one record per datacenter."""
+
+    datacenter: str = ""
+    mesh_gateways: Annotated[list[CheckServiceNode] | None, Tag.OMIT_EMPTY] = None
+    raw_updated_at: Raw = ZERO_TIME
+    primary_modify_index: Uint64 = 0
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+
+    @property
+    def updated_at_ns(self) -> int:
+        """Unix time in nanoseconds. Raises `WireError` if a peer sent something else."""
+        return decode_time(bytes_of(self.raw_updated_at))
+
+    def compared_with(self, other: FederationState) -> bool:
+        """Returns True if both states are equal, apart from the time and the indexes."""
+        mine, theirs = self.mesh_gateways or [], other.mesh_gateways or []
+        return (
+            self.datacenter == other.datacenter
+            and len(mine) == len(theirs)
+            and all(map(_is_same_instance, mine, theirs))
+        )
+
+
+def _is_same_instance(gateway: CheckServiceNode, other: CheckServiceNode) -> bool:
+    checks, others = gateway.checks or (), other.checks or ()
+    return (
+        gateway.node.is_same(other.node)
+        and gateway.service.is_same(other.service)
+        and len(checks) == len(others)
+        and all(map(HealthCheck.is_same, checks, others))
+    )
+
+
+class FederationStateRequest(WriteRequest, frozen=True, gc=False):
+    """Writes a state, or deletes that of `state.datacenter`. It is also a record in snapshots."""
+
+    datacenter: str = ""
+    op: str = ""
+    state: FederationState | None = None
+
+
+class FederationStateQuery(QueryOptions, frozen=True, gc=False):
+    """Requests the state of `target_datacenter`."""
+
+    datacenter: str = ""
+    target_datacenter: str = ""
+
+
+class FederationStateResponse(QueryMeta, frozen=True, gc=False):
+    state: FederationState | None = None
+
+
+class IndexedFederationStates(QueryMeta, frozen=True, gc=False):
+    states: list[FederationState] | None = None
+
+
+CANNOT_REPORT = "Consul does not make this report"
+UNKNOWN_SERVER = "no such server is alive"
+"""Parts of errors that cross RPC as text, and that the asking agent recognises."""
+
+
+class ServerReportRequest(QueryOptions, frozen=True, gc=False):
+    """Asks the server `node` of a datacenter, or any of its servers. Consul does not have this request."""
+
+    datacenter: str = ""
+    node: str = ""
+    forwarded: bool = False
+    """True once a server has passed it on, which happens at most once."""
+
+
+class ServerReport(GoStruct, frozen=True, gc=False):
+    """A report in JSON, which is encoded once for all callers. `federation.status.reports` has the types."""
+
+    document: str = ""
+
+
+class ServerClock(GoStruct, frozen=True, gc=False):
+    """The wall clock of the server `node`."""
+
+    node: str = ""
+    unix_s: float = 0.0
+
+
+class DialBackRequest(GoStruct, frozen=True, gc=False):
+    """Asks a server to connect to the caller through the gateways. The response is a cause, or ""."""
+
+    source_datacenter: str = ""
+    source_node: str = ""

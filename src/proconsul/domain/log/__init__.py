@@ -1,0 +1,1 @@
+"""The commands of the Raft log, and the checks that precede a proposal."""

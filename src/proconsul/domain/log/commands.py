@@ -1,0 +1,200 @@
+"""The request type of each Raft command, and the check that a leader makes before it proposes one.
+
+A server that cannot decode a committed command halts, and halts again after every restart. So the leader
+decodes the very bytes that it is about to propose, and adds the rules in which Consul's decoder is stricter
+than ours. Whether the state accepts the command is decided later, when it is applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import astuple, replace
+
+from proconsul.domain.acl import builtin
+from proconsul.domain.acl import requests as acl
+from proconsul.domain.base import GoStruct, decode, is_byte_field, is_nil
+from proconsul.domain.catalog.coordinate import NodeCoordinate
+from proconsul.domain.catalog.types import DeregisterRequest, RegisterRequest, mesh_name
+from proconsul.domain.catalog.validate import free_form_problem
+from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.kv.session import SessionRequest
+from proconsul.domain.kv.txn import TxnOp, TxnRequest
+from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
+from proconsul.domain.levels import Level
+from proconsul.domain.log.loose_fields import check_loose_fields
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.config_entries.kinds import (
+    DELETE,
+    DELETE_CAS,
+    ENTRY_TYPES,
+    ConfigEntry,
+    IngressGatewayConfigEntry,
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+    ServiceSplitterConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, open_request
+from proconsul.domain.mesh.config_entries.upstream_config import PassiveHealthCheck
+from proconsul.domain.mesh.intentions.types import IntentionMutation, IntentionRequest
+from proconsul.domain.mesh.virtual_ips import ServiceVirtualIP
+from proconsul.domain.operator.types import AutopilotSetConfigRequest
+from proconsul.domain.queries.types import PreparedQueryRequest
+from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
+from proconsul.util.errors import WireError
+from proconsul.util.unsupported import PEERING
+
+_FLOAT32_MAX = 3.4e38
+
+COMMAND_TYPES: dict[int, Any] = {
+    MessageType.REGISTER: RegisterRequest,
+    MessageType.DEREGISTER: DeregisterRequest,
+    MessageType.KVS: KVSRequest,
+    MessageType.SESSION: SessionRequest,
+    MessageType.ACL: acl.ACLRequest,
+    MessageType.TOMBSTONE: TombstoneRequest,
+    MessageType.COORDINATE_BATCH_UPDATE: list[NodeCoordinate],
+    MessageType.PREPARED_QUERY: PreparedQueryRequest,
+    MessageType.TXN: TxnRequest,
+    MessageType.AUTOPILOT: AutopilotSetConfigRequest,
+    MessageType.ACL_BOOTSTRAP: acl.ACLTokenBootstrapRequest,
+    MessageType.INTENTION: IntentionRequest,
+    MessageType.CONNECT_CA: ca.CARequest,
+    MessageType.ACL_TOKEN_SET: acl.ACLTokenBatchSetRequest,
+    MessageType.ACL_TOKEN_DELETE: acl.ACLTokenBatchDeleteRequest,
+    MessageType.ACL_POLICY_SET: acl.ACLPolicyBatchSetRequest,
+    MessageType.ACL_POLICY_DELETE: acl.ACLPolicyBatchDeleteRequest,
+    MessageType.CONNECT_CA_LEAF: ca.CALeafRequest,
+    MessageType.CONFIG_ENTRY: ConfigEntryRequest,
+    MessageType.ACL_ROLE_SET: acl.ACLRoleBatchSetRequest,
+    MessageType.ACL_ROLE_DELETE: acl.ACLRoleBatchDeleteRequest,
+    MessageType.ACL_BINDING_RULE_SET: acl.ACLBindingRuleBatchSetRequest,
+    MessageType.ACL_BINDING_RULE_DELETE: acl.ACLBindingRuleBatchDeleteRequest,
+    MessageType.ACL_AUTH_METHOD_SET: acl.ACLAuthMethodBatchSetRequest,
+    MessageType.ACL_AUTH_METHOD_DELETE: acl.ACLAuthMethodBatchDeleteRequest,
+    MessageType.FEDERATION_STATE: FederationStateRequest,
+    MessageType.SYSTEM_METADATA: SystemMetadataRequest,
+    MessageType.UPDATE_VIRTUAL_IP: ServiceVirtualIP,
+    MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
+    MessageType.RECORD: SystemMetadataEntry,
+}
+
+
+def check_command(type_: MessageType, body: bytes) -> None:
+    """Raises `WireError`, which names the field, if some server could not decode this encoded request."""
+    request_type = COMMAND_TYPES[type_]
+    if request_type is ConfigEntryRequest:
+        op, kind, body = open_request(body)
+        request: Any = decode(body, ENTRY_TYPES.get(kind, ConfigEntry))
+        if op not in (DELETE, DELETE_CAS):
+            _refuse_nul(request.name, *(name for _, name in request.linked_names()))
+            if request.kind != kind:
+                raise WireError(f"Kind must be {kind}")
+    else:
+        request = decode(body, request_type)
+    if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
+        return  # Most writes end here, since the value is their only untyped field.
+    for struct in request if isinstance(request, list) else (request,):
+        check_loose_fields(struct)
+        _check_for_consul(struct)
+
+
+def adapt_command(request: Any, *, has_current_rules: bool, level: Callable[[], Level]) -> Any:
+    """Returns a request in the form that has the same effect on all servers in Raft, of this `level`."""
+    if isinstance(request, acl.ACLPolicyBatchSetRequest | acl.ACLPolicyBatchDeleteRequest):
+        is_current = has_current_rules or level() == Level.CONSUL_1_16
+        return builtin.with_rules(
+            request, builtin.CURRENT_RULES if is_current else builtin.RULES_1_8
+        )
+    # The type of a token repeats its link to the management policy. Consul 1.16 drops it.
+    if isinstance(request, acl.ACLTokenBatchSetRequest) and level() == Level.CONSUL_1_16:
+        return replace(request, tokens=[replace(token, type="") for token in request.tokens or ()])
+    if isinstance(request, acl.ACLTokenBootstrapRequest) and level() == Level.CONSUL_1_16:
+        return replace(request, token=replace(request.token, type=""))
+    return request
+
+
+def _check_for_consul(request: object) -> None:
+    """Refuses values that our types allow, but which stop Consul's state machine or damage its state."""
+    match request:
+        case RegisterRequest(node=node, service=service, check=check, checks=checks):
+            _refuse_nul(node, *(row.check_id for row in (check, *(checks or ())) if row))
+            _refuse_peer(request, service, check, *(checks or ()))
+            if service is not None:
+                _refuse_nul(service.id, service.service, mesh_name(service))
+        case DeregisterRequest():
+            _refuse_peer(request)
+        case IntentionRequest(op="delete-all"):
+            pass
+        case TxnRequest(ops=ops):
+            for op in ops or ():
+                _check_operation(op)
+        case ProxyConfigEntry(config=config) if config:
+            if problem := free_form_problem(config, "Config", nulls=False):
+                raise WireError(problem)
+        case ServiceConfigEntry() | IngressGatewayConfigEntry():
+            _check_passive_health(request)
+        case IntentionRequest(
+            op="create" | "update" | "upsert", mutation=IntentionMutation(value=None)
+        ):
+            raise WireError("the mutation lacks the source that it should write")
+        case ServiceVirtualIP(manual_ips=addresses):
+            _refuse_nul(request.name, *(addresses or ()))
+        case ServiceSplitterConfigEntry(splits=splits):
+            if any(abs(split.weight) > _FLOAT32_MAX for split in splits or ()):
+                raise WireError("Splits: a Weight is too large")
+        case (
+            IntentionRequest(intention=None)
+            | PreparedQueryRequest(query=None)
+            | FederationStateRequest(state=None)
+            | SystemMetadataRequest(entry=None)
+            | NodeCoordinate(coord=None)
+            | ca.CARequest(op=ca.CA_SET_CONFIG | ca.CA_SET_ROOTS_AND_CONFIG, config=None)
+            | ca.CARequest(
+                op=ca.CA_SET_PROVIDER_STATE | ca.CA_DELETE_PROVIDER_STATE, provider_state=None
+            )
+        ):
+            raise WireError(f"{type(request).__name__} lacks the row that it should write")
+        case _:
+            pass
+
+
+def _check_passive_health(value: object) -> None:
+    """Consul has 32 bits for these numbers. Our type is wider, because earlier logs may have larger ones."""
+    if isinstance(value, PassiveHealthCheck):
+        numbers = (value.max_failures, value.enforcing_consecutive_5xx, value.max_ejection_percent)
+        if any((number or 0) >> 32 for number in numbers):
+            raise WireError("PassiveHealthCheck: a number is larger than 4294967295")
+    elif isinstance(value, GoStruct | list):
+        for item in value if isinstance(value, list) else astuple(value):
+            _check_passive_health(item)
+
+
+def _check_operation(op: TxnOp) -> None:
+    if not is_nil(op.intention):
+        check_command(MessageType.INTENTION, bytes(op.intention))
+    _refuse_peer(
+        op.node and op.node.node, op.service and op.service.service, op.check and op.check.check
+    )
+    if op.node is not None:
+        _refuse_nul(op.node.node.node)
+    if op.service is not None:
+        service = op.service.service
+        _refuse_nul(service.id, service.service, mesh_name(service))
+    if op.check is not None:
+        _refuse_nul(op.check.check.check_id)
+
+
+def _refuse_peer(*rows: Any) -> None:
+    """Permissions were checked against the local catalog, so they do not cover a peer's."""
+    if any(row and row.peer_name for row in rows):
+        raise WireError(PEERING)
+
+
+def _refuse_nul(*names: str) -> None:
+    """Consul ends each part of a key with NUL, so it would confuse the row with that of a shorter name."""
+    for name in names:
+        if "\0" in name:
+            raise WireError(f"{name[:64]!r} contains a NUL character: choose another name or ID")

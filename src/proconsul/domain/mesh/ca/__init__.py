@@ -1,0 +1,1 @@
+"""The roots, settings and SPIFFE IDs of the mesh's CA."""

@@ -1,0 +1,50 @@
+"""Creates config entries from a kind and a name, or from a user's JSON or HCL."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proconsul.domain.catalog.definitions import multierror
+from proconsul.domain.golang.weak_decode import kind_name, weak_decode
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.util import unsupported
+
+
+def make(kind: str, name: str) -> c.ConfigEntry:
+    """Returns an empty entry. Raises `ConfigEntryError` for an unknown kind."""
+    type_ = c.ENTRY_TYPES.get(kind)
+    if reason := unsupported.KINDS.get(kind):
+        raise ConfigEntryError(f"invalid config entry kind: {kind} - {reason}")
+    if type_ is None:
+        raise ConfigEntryError(f"invalid config entry kind: {kind}")
+    return type_(name=name)
+
+
+def from_map(raw: Any) -> c.ConfigEntry:
+    """Converts an entry from a user's JSON or HCL (`DecodeConfigEntry`), without normalising or validating
+    it.
+
+    Raises `ConfigEntryError` or `WeakDecodeError`.
+    """
+    if raw is not None and not isinstance(raw, dict):
+        raise ConfigEntryError(f"'' expected a map, got '{kind_name(raw)}'")
+    raw = raw or {}
+    if "Kind" not in raw and "kind" not in raw:
+        raise ConfigEntryError("Payload does not contain a kind/Kind key at the top level")
+    kind = raw["Kind"] if "Kind" in raw else raw["kind"]
+    if not isinstance(kind, str):
+        raise ConfigEntryError("Kind value in payload is not a string")
+    entry, unused = weak_decode(raw, type(make(kind, "")))
+    problems = [_invalid_key(key) for key in unused if key not in {"CreateIndex", "ModifyIndex"}]
+    if problems:
+        raise ConfigEntryError(multierror(problems))
+    return entry
+
+
+def _invalid_key(path: str) -> str:
+    is_policy = path.startswith("Failover[") and path.lower().endswith("].policy")
+    reason = unsupported.explain_field("FailoverPolicy" if is_policy else path.rpartition(".")[2])
+    if reason in {unsupported.NAMESPACES, unsupported.PARTITIONS}:
+        reason = reason.lower()  # as in Consul
+    return f'invalid config key "{path}"' + (reason and f", {reason}")

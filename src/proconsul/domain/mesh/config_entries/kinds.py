@@ -1,0 +1,143 @@
+"""The table of all kinds of config entries.
+
+Code that deals with several kinds can import their names and structs from here.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.levels import Level
+from proconsul.domain.mesh.config_entries.entry import (
+    DEFAULT_NAMESPACE,
+    DELETE,
+    DELETE_CAS,
+    UPSERT,
+    UPSERT_CAS,
+    WILDCARD,
+    AnyConfigEntry,
+    ConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.ingress_gateway import (
+    INGRESS_GATEWAY,
+    IngressGatewayConfigEntry,
+    IngressListener,
+    IngressService,
+)
+from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER, JWTProviderConfigEntry
+from proconsul.domain.mesh.config_entries.mesh import MESH, MeshConfigEntry
+from proconsul.domain.mesh.config_entries.proxy_defaults import (
+    PROXY_CONFIG_GLOBAL,
+    PROXY_DEFAULTS,
+    ProxyConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.service_defaults import (
+    SERVICE_DEFAULTS,
+    ServiceConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.service_failover import (
+    SERVICE_FAILOVER,
+    ServiceFailoverConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.service_intentions import (
+    SERVICE_INTENTIONS,
+    ServiceIntentionsConfigEntry,
+    SourceIntention,
+)
+from proconsul.domain.mesh.config_entries.service_resolver import (
+    SERVICE_RESOLVER,
+    ServiceResolverConfigEntry,
+    ServiceResolverFailover,
+    ServiceResolverRedirect,
+    ServiceResolverSubset,
+)
+from proconsul.domain.mesh.config_entries.service_router import (
+    SERVICE_ROUTER,
+    ServiceRoute,
+    ServiceRouteDestination,
+    ServiceRouteHTTPMatch,
+    ServiceRouteHTTPMatchHeader,
+    ServiceRouteHTTPMatchQueryParam,
+    ServiceRouteMatch,
+    ServiceRouterConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.service_splitter import (
+    SERVICE_SPLITTER,
+    ServiceSplit,
+    ServiceSplitterConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.terminating_gateway import (
+    TERMINATING_GATEWAY,
+    LinkedService,
+    TerminatingGatewayConfigEntry,
+)
+
+__all__ = [
+    "DEFAULT_NAMESPACE",
+    "DELETE",
+    "DELETE_CAS",
+    "ENTRY_TYPES",
+    "INGRESS_GATEWAY",
+    "JWT_PROVIDER",
+    "LATER_KINDS",
+    "MESH",
+    "PROXY_CONFIG_GLOBAL",
+    "PROXY_DEFAULTS",
+    "SERVICE_DEFAULTS",
+    "SERVICE_FAILOVER",
+    "SERVICE_INTENTIONS",
+    "SERVICE_RESOLVER",
+    "SERVICE_ROUTER",
+    "SERVICE_SPLITTER",
+    "TERMINATING_GATEWAY",
+    "UPSERT",
+    "UPSERT_CAS",
+    "WILDCARD",
+    "AnyConfigEntry",
+    "ConfigEntry",
+    "IngressGatewayConfigEntry",
+    "IngressListener",
+    "IngressService",
+    "JWTProviderConfigEntry",
+    "LinkedService",
+    "MeshConfigEntry",
+    "ProxyConfigEntry",
+    "ServiceConfigEntry",
+    "ServiceFailoverConfigEntry",
+    "ServiceIntentionsConfigEntry",
+    "ServiceResolverConfigEntry",
+    "ServiceResolverFailover",
+    "ServiceResolverRedirect",
+    "ServiceResolverSubset",
+    "ServiceRoute",
+    "ServiceRouteDestination",
+    "ServiceRouteHTTPMatch",
+    "ServiceRouteHTTPMatchHeader",
+    "ServiceRouteHTTPMatchQueryParam",
+    "ServiceRouteMatch",
+    "ServiceRouterConfigEntry",
+    "ServiceSplit",
+    "ServiceSplitterConfigEntry",
+    "SourceIntention",
+    "TerminatingGatewayConfigEntry",
+]  # fmt: skip
+
+ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
+    struct.KIND: struct
+    for struct in (
+        MeshConfigEntry,
+        ProxyConfigEntry,
+        ServiceConfigEntry,
+        ServiceResolverConfigEntry,
+        ServiceSplitterConfigEntry,
+        IngressGatewayConfigEntry,
+        ServiceRouterConfigEntry,
+        TerminatingGatewayConfigEntry,
+        JWTProviderConfigEntry,
+        ServiceIntentionsConfigEntry,
+        ServiceFailoverConfigEntry,
+    )
+}
+"""The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""
+LATER_KINDS = frozenset(
+    kind for kind, struct in ENTRY_TYPES.items() if struct.LEVEL is not Level.CONSUL_1_8
+)
+"""The kinds that Consul 1.8 cannot decode."""

@@ -1,0 +1,113 @@
+"""The config entry `mesh`: TLS and HTTP between all proxies (`api/config_entry_mesh.go`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, Self
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import GoStruct
+from proconsul.domain.fields import Tag
+from proconsul.domain.levels import Level
+from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError
+from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
+from proconsul.util.goquote import go_quote as quote
+
+MESH = "mesh"
+_SLASH_ACTIONS = (
+    "IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED", "REJECT_REQUEST", "UNESCAPE_AND_REDIRECT",
+    "UNESCAPE_AND_FORWARD",
+)  # fmt: skip
+_UNDERSCORE_ACTIONS = ("ALLOW", "REJECT_REQUEST", "DROP_HEADER")
+
+
+class TransparentProxyMeshConfig(GoStruct, frozen=True, gc=False):
+    mesh_destinations_only: bool = False
+
+
+class MeshTlsConfig(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    incoming: TlsOptions | None = None
+    outgoing: TlsOptions | None = None
+
+
+class RequestNormalization(GoStruct, frozen=True, gc=False):
+    """How a request is rewritten before intentions are checked. The actions have Envoy's names."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    insecure_disable_path_normalization: bool = False
+    merge_slashes: bool = False
+    path_with_escaped_slashes_action: str = ""
+    headers_with_underscores_action: str = ""
+
+    def problems(self) -> Iterator[str]:
+        for name, action, known in (
+            ("PathWithEscapedSlashesAction", self.path_with_escaped_slashes_action, _SLASH_ACTIONS),
+            (
+                "HeadersWithUnderscoresAction",
+                self.headers_with_underscores_action,
+                _UNDERSCORE_ACTIONS,
+            ),
+        ):
+            if action and action not in known:
+                yield f"invalid {name} {quote(action)}, use one of {', '.join(known)}"
+
+
+class IncomingHttp(GoStruct, frozen=True, gc=False):
+    request_normalization: Annotated[RequestNormalization | None, Tag.OMIT_EMPTY] = None
+
+
+class MeshHttpConfig(GoStruct, frozen=True, gc=False):
+    sanitize_x_forwarded_client_cert: bool = False
+    incoming: Annotated[IncomingHttp | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_16] = None
+
+    @property
+    def normalization(self) -> RequestNormalization:
+        return (self.incoming or IncomingHttp()).request_normalization or RequestNormalization()
+
+
+class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`mesh`. There is only one, with the name `mesh`."""
+
+    KIND = MESH
+    LEVEL = Level.CONSUL_1_16
+
+    # Go's struct has neither field, so Consul's servers do not send them.
+    kind: str = MESH
+    name: Annotated[str, Tag.NO_JSON] = MESH
+    transparent_proxy: TransparentProxyMeshConfig = TransparentProxyMeshConfig()
+    allow_enabling_permissive_mutual_tls: bool = False
+    validate_clusters: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
+    tls: MeshTlsConfig | None = None
+    http: MeshHttpConfig | None = None
+
+    @override
+    def normalize(self) -> Self:
+        if self.name not in ("", MESH):
+            raise ConfigEntryError(f'invalid name ({quote(self.name)}), only "mesh" is supported')
+        return replace(super().normalize(), name=MESH)
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        tls = self.tls or MeshTlsConfig()
+        for direction, options in (("incoming", tls.incoming), ("outgoing", tls.outgoing)):
+            for problem in options.problems() if options else ():
+                yield f"error in {direction} TLS configuration: {problem}"
+        if not (tls.incoming or TlsOptions()).overlaps(tls.outgoing or TlsOptions()):
+            yield "TLS.Incoming and TLS.Outgoing need a version and a cipher suite in common"
+        if self.http is not None:
+            yield from self.http.normalization.problems()
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return True
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.mesh_write()

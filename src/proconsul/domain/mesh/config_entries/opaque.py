@@ -1,0 +1,95 @@
+"""Config entries with a kind or fields that we lack. Replication passes them on unchanged."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import encode
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole, used_paths
+from proconsul.domain.fields import Tag
+from proconsul.domain.levels import Level
+from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
+from proconsul.util import unsupported
+from proconsul.wire import msgpack
+
+OPAQUE_KINDS = (
+    "api-gateway", "bound-api-gateway", "file-system-certificate", "http-route", "inline-certificate",
+    "sameness-group", "tcp-route",
+)  # fmt: skip
+"""The kinds that Consul replicates and we only store. `exported-services` stay in the primary."""
+_KINDS_OF_1_16 = {*OPAQUE_KINDS, "exported-services"} - {"file-system-certificate"}
+"""Any other of the kinds that we lack stops its state machine."""
+_DERIVED = {"Hash", "Protocol"}
+"""Consul computes these from the other fields."""
+_PER_DATACENTER = (b"CreateIndex", b"ModifyIndex", b"Hash", b"Status")
+
+
+class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
+    """An entry as Consul encoded it. `reason` names the part that we lack."""
+
+    reason: str = ""
+    struct: Annotated[bytes, Tag.NO_JSON] = b""
+
+    @property
+    @override
+    def KIND(self) -> str:  # type: ignore[override]  # this class has entries of many kinds
+        return self.kind
+
+    @property
+    @override
+    def LEVEL(self) -> Level:  # type: ignore[override]  # it depends on the kind
+        is_known = self.kind in ENTRY_TYPES or self.kind in _KINDS_OF_1_16
+        return Level.CONSUL_1_16 if is_known else Level.PROCONSUL
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        if self.kind in ENTRY_TYPES:
+            return ENTRY_TYPES[self.kind](name=self.name).can_read(authorizer)
+        is_gateway = self.kind.endswith("api-gateway")
+        return authorizer.service_read(self.name) if is_gateway else authorizer.mesh_read()
+
+    def canonical(self) -> OpaqueEntry:
+        """Returns a form that is equal in all datacenters. It is only for comparisons."""
+        struct = self.struct
+        if self.kind in ENTRY_TYPES:  # the state adds the fields that only we have
+            struct = encode_whole(*decode_whole(struct, ENTRY_TYPES[self.kind]))
+        fields = msgpack.unpack_large(struct) | dict.fromkeys(_PER_DATACENTER)
+        return OpaqueEntry(self.kind, self.name, struct=repr(_with_sorted_keys(fields)).encode())
+
+
+def _with_sorted_keys(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _with_sorted_keys(value[key]) for key in sorted(value, key=repr)}
+    return list(map(_with_sorted_keys, value)) if isinstance(value, list) else value
+
+
+def lacking_fields(unknown: Unknown | None) -> list[str]:
+    """Returns the dotted paths of those unknown fields of an entry that ask for something."""
+    return sorted(set(used_paths(unknown)) - _DERIVED)
+
+
+def opaque(kind: str, struct: bytes, fields: list[str]) -> OpaqueEntry:
+    """Wraps an encoded entry. Without `fields`, we lack its kind. Raises `WireError`."""
+    head = decode_large(struct, ConfigEntry)
+    reason = f"unknown field {', '.join(fields)}" if fields else "unknown kind"
+    return OpaqueEntry(
+        kind,
+        head.name,
+        reason,
+        struct,
+        create_index=head.create_index,
+        modify_index=head.modify_index,
+    )
+
+
+def to_delete(kind: str, name: str, modify_index: int) -> ConfigEntry:
+    """Returns the entry of a deletion, also for a kind that we only store. Raises `ConfigEntryError`."""
+    if kind in unsupported.KINDS:
+        return opaque(kind, encode(ConfigEntry(kind, name, modify_index=modify_index)), [])
+    return replace(make(kind, name), modify_index=modify_index)

@@ -1,0 +1,42 @@
+"""The config entry `service-failover`, which Consul does not have (ADR 24)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.types import CONSUL_SERVICE
+from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote as quote
+
+SERVICE_FAILOVER = "service-failover"
+NEAREST, NONE = "nearest", "none"
+
+
+class ServiceFailoverConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """Lets calls and DNS fail over to the nearest datacenter. The name `*` sets the default."""
+
+    KIND = SERVICE_FAILOVER
+
+    mode: str = ""
+
+    @override
+    def problems(self) -> Iterator[str]:
+        if not self.name or (WILDCARD in self.name and self.name != WILDCARD):
+            yield 'Name must be the name of one service, or "*" for all services'
+        yield from super().problems()
+        if self.mode not in (NEAREST, NONE):
+            yield f'Mode must be "{NEAREST}" or "{NONE}", and not {quote(self.mode[:64])}'
+        if self.mode == NEAREST and go_lower(self.name) == CONSUL_SERVICE:
+            yield 'the service "consul" cannot fail over, because agents find their own servers by it'
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return self.name == WILDCARD or super().can_read(authorizer)
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.mesh_write() if self.name == WILDCARD else super().can_write(authorizer)

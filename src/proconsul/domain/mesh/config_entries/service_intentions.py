@@ -1,0 +1,302 @@
+"""The config entry `service-intentions` (`config_entry_intentions.go` of Consul 1.9 and later).
+
+Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all of its former intentions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Annotated, Self
+
+from msgspec import Raw, field
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import NIL, GoStruct, Int64
+from proconsul.domain.catalog.bounds import size_of
+from proconsul.domain.catalog.definitions import multierror
+from proconsul.domain.fields import Alias, Tag
+from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
+from proconsul.domain.levels import Level
+from proconsul.domain.mesh.config_entries.entry import (
+    DEFAULT_NAMESPACE,
+    WILDCARD,
+    ConfigEntry,
+    meta_problems,
+)
+from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    ALLOW,
+    DENY,
+    SOURCE_CONSUL,
+    IntentionHTTPHeaderPermission,
+    IntentionJWTRequirement,
+    IntentionPermission,
+    precedence_of,
+    provider_names,
+)
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote as quote
+
+SERVICE_INTENTIONS = "service-intentions"
+
+REPEATED_DENIAL_CHARS_MAX = 64 * 1024
+"""In Envoy's rules, each allowing permission repeats the denials before it. This limits their strings for
+one source. Envoy's patterns are up to 50 times as long."""
+_DENIAL_CHARS_MIN = 16
+_STRING_BYTES_MAX = 512
+METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
+_HEADER_NAME = re.compile(f":?{HEADER_NAME.pattern}")
+"""A token of RFC 9110, or a pseudo-header of HTTP/2."""
+
+
+class SourceIntention(GoStruct, frozen=True, gc=False):
+    """What one service may do. It has either an `action` or `permissions`.
+
+    The legacy fields belong to the API with IDs. `normalize` drops the ID and the times, as in Consul.
+    """
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    name: str = ""
+    action: str = ""
+    permissions: list[IntentionPermission] | None = None
+    precedence: Int64 = 0
+    type: str = ""
+    description: str = ""
+    legacy_meta: dict[str, str] | None = None
+    legacy_id: str = ""
+    raw_legacy_create_time: Annotated[Raw, Alias("legacy_create_time")] = NIL
+    raw_legacy_update_time: Annotated[Raw, Alias("legacy_update_time")] = NIL
+    namespace: str = ""
+    partition: str = ""
+    peer: str = ""
+    sameness_group: str = ""
+
+    @property
+    def is_local(self) -> bool:
+        """False if it is in a cluster peer, a sameness group or a partition. Only Consul writes those."""
+        return not (self.peer or self.sameness_group or _unless_default(self.partition))
+
+    def without_id(self) -> SourceIntention:
+        """Returns the source without its legacy ID and times."""
+        return replace(self, legacy_id="", raw_legacy_create_time=NIL, raw_legacy_update_time=NIL)
+
+
+class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`service-intentions`: the intentions for one destination, as in Consul 1.9 and later.
+
+    `namespace` and `partition` are empty in a stored entry. `jwt` applies to all sources.
+    """
+
+    KIND = SERVICE_INTENTIONS
+    LEVEL = Level.CONSUL_1_9
+
+    sources: list[SourceIntention] | None = None
+    namespace: str = ""
+    partition: str = ""
+    jwt: Annotated[IntentionJWTRequirement | None, Tag.AFTER_CONSUL_1_8] = field(
+        default=None, name="JWT"
+    )
+
+    def jwt_providers(self) -> set[str]:
+        """Returns the names of the `jwt-provider` entries that this entry needs."""
+        sources = self.sources or ()
+        return provider_names(
+            self.jwt, (rule for source in sources for rule in source.permissions or ())
+        )
+
+    @property
+    def has_permissions(self) -> bool:
+        """True if a source has rules for single HTTP requests."""
+        return any(source.permissions for source in self.sources or ())
+
+    @override
+    def normalize(self) -> Self:
+        return self.with_sources(source.without_id() for source in self.sources or ())
+
+    def with_sources(self, given: Iterable[SourceIntention]) -> Self:
+        """Returns the normalised entry with other sources, which keep their legacy IDs."""
+        sources = [_normal_source(source, self.name) for source in given]
+        return replace(
+            super().normalize(),
+            sources=sorted(sources, key=lambda source: -source.precedence),
+            namespace=_unless_default(self.namespace),
+            partition=_unless_default(self.partition),
+        )
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from _service_problems("", self)
+        yield from _jwt_problems("JWT", self.jwt)
+        if not self.sources:
+            yield "At least one source is required"
+        seen: set[str] = set()
+        for at, source in enumerate(self.sources or ()):
+            where = f"Sources[{at}]"
+            yield from _source_problems(where, source)
+            if go_lower(source.name) in seen:
+                yield f"{where} defines {quote(source.name)} more than once"
+            seen.add(go_lower(source.name))
+            if source.permissions and self.name == WILDCARD:
+                yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
+            for number, permission in enumerate(source.permissions or ()):
+                yield from _permission_problems(f"{where}.Permissions[{number}]", permission)
+            yield from _repetition_problems(where, source.permissions or [])
+        yield from super().problems()
+        for source in self.sources or ():
+            if problems := list(meta_problems(source.legacy_meta)):
+                yield multierror(problems)
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return authorizer.intention_read(self.name)
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.intention_write(self.name)
+
+
+def _unless_default(name: str) -> str:
+    return "" if name == DEFAULT_NAMESPACE else name
+
+
+def _normal_source(source: SourceIntention, destination: str) -> SourceIntention:
+    namespace = DEFAULT_NAMESPACE
+    return replace(
+        source,
+        permissions=list(map(_normal_permission, source.permissions or ())) or None,
+        precedence=precedence_of((namespace, source.name), (namespace, destination)),
+        type=source.type or SOURCE_CONSUL,
+        namespace=_unless_default(source.namespace),
+        partition=_unless_default(source.partition),
+    )
+
+
+def _normal_permission(permission: IntentionPermission) -> IntentionPermission:
+    http = permission.http
+    if http is None or not http.methods:
+        return permission
+    return replace(permission, http=replace(http, methods=list(map(str.upper, http.methods))))
+
+
+def _repetition_problems(where: str, permissions: list[IntentionPermission]) -> Iterator[str]:
+    denied_chars = repeated_chars = 0
+    for permission in permissions:
+        if permission.action == ALLOW:
+            repeated_chars += denied_chars
+        if permission.action != ALLOW or permission.jwt:
+            denied_chars += max(size_of((permission.http, permission.jwt)).chars, _DENIAL_CHARS_MIN)
+    if repeated_chars > REPEATED_DENIAL_CHARS_MAX:
+        yield (
+            f"{where}.Permissions: each allowance repeats the denials before it, which makes more than "
+            f"{REPEATED_DENIAL_CHARS_MAX} characters, so combine some with PathRegex"
+        )
+
+
+def _service_problems(
+    prefix: str, service: ServiceIntentionsConfigEntry | SourceIntention
+) -> Iterator[str]:
+    if not service.name:
+        yield f"{prefix}Name is required"
+    yield from _string_problems(f"{prefix}Name", service.name)
+    if service.name != WILDCARD and WILDCARD in service.name:
+        yield f"{prefix}Name: wildcard character '*' cannot be used with partial values"
+    for key, value in (("Namespace", service.namespace), ("Partition", service.partition)):
+        if value:
+            yield f'{prefix}{key} must be "default" or omitted: others are a consul enterprise feature'
+
+
+def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
+    yield from _service_problems(f"{where}.", source)
+    if source.peer or source.sameness_group:
+        yield (
+            f"{where}: Peer and SamenessGroup are not supported, since there is no cluster peering. "
+            "Without them, the source is the service of this name in all federated datacenters"
+        )
+    if source.type != SOURCE_CONSUL:
+        yield f"{where}.Type must be set to 'consul'"
+    if len(source.description.encode("utf-8", "surrogateescape")) > _STRING_BYTES_MAX:
+        yield f"{where}.Description exceeds maximum length {_STRING_BYTES_MAX}"
+    if source.permissions and source.action:
+        yield f"{where}.Action must be omitted if Permissions are specified"
+    if not source.permissions and source.action not in (ALLOW, DENY):
+        yield f"{where}.Action must be set to 'allow' or 'deny'"
+
+
+def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str]:
+    if permission.action not in (ALLOW, DENY):
+        yield f"{where}.Action must be set to 'allow' or 'deny'"
+    yield from _jwt_problems(f"{where}.JWT", permission.jwt)
+    if permission.action == DENY and provider_names(permission.jwt):
+        yield f"{where}.JWT needs the Action 'allow', since a caller could avoid a denial by sending no token"
+    http, where = permission.http, f"{where}.HTTP"
+    if http is None:
+        yield f"{where} is required"
+        return
+    paths = sum(map(bool, (http.path_exact, http.path_prefix, http.path_regex)))
+    if paths > 1:
+        yield f"{where} should only contain at most one of PathExact, PathPrefix, or PathRegex"
+    if not (paths or http.header or http.methods):
+        yield f"{where} should not be empty"
+    for key, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
+        yield from _string_problems(f"{where}.{key}", path)
+        if path and not path.startswith("/"):
+            yield f"{where}.{key} doesn't start with '/': {quote(path)}"
+    yield from _regex_problems(f"{where}.PathRegex", http.path_regex)
+    for at, header in enumerate(http.header or ()):
+        yield from _header_problems(f"{where}.Header[{at}]", header)
+    yield from _method_problems(f"{where}.Methods", http.methods or [])
+
+
+def _jwt_problems(where: str, jwt: IntentionJWTRequirement | None) -> Iterator[str]:
+    for provider in (jwt and jwt.providers) or ():
+        if not provider.name:
+            yield f"{where}: JWT provider name is required"
+        for claim in provider.verify_claims or ():
+            if not claim.path or not all(claim.path):
+                yield f"{where}: each of VerifyClaims needs a Path without empty parts"
+            yield from _string_problems(
+                f"{where}: a claim", "".join((*(claim.path or ()), claim.value))
+            )
+
+
+def _method_problems(where: str, methods: list[str]) -> Iterator[str]:
+    for method in methods:
+        if method not in METHODS:
+            yield f"{where} contains an invalid method {quote(method[:64])}: use {', '.join(METHODS)}"
+        if methods.count(method) > 1:
+            yield f"{where} contains {quote(method)} more than once"
+
+
+def _header_problems(where: str, header: IntentionHTTPHeaderPermission) -> Iterator[str]:
+    if not header.name:
+        yield f"{where} missing required Name field"
+    if _HEADER_NAME.fullmatch(header.name) is None:
+        yield f"{where}.Name is not the name of an HTTP header: {quote(header.name[:64])}"
+    strings = (header.exact, header.prefix, header.suffix, header.contains)
+    if sum(map(bool, (header.present, header.regex, *strings))) != 1:
+        yield f"{where} should only contain one of Present, Exact, Prefix, Suffix, Contains, or Regex"
+    if header.ignore_case and not any(strings):
+        yield f"{where} should set one of Exact, Prefix, Suffix, or Contains when using IgnoreCase"
+    yield from _string_problems(where, "".join(strings))
+    yield from _regex_problems(f"{where}.Regex", header.regex)
+
+
+def _regex_problems(where: str, regex: str) -> Iterator[str]:
+    if not regex:
+        return
+    yield from _string_problems(where, regex)
+    try:
+        check_for_envoy(regex)
+    except RegexpError as error:
+        yield f"{where} must be a regular expression of RE2: {error}"
+
+
+def _string_problems(where: str, value: str) -> Iterator[str]:
+    if len(value.encode("utf-8", "replace")) > _STRING_BYTES_MAX:
+        yield f"{where} exceeds maximum length {_STRING_BYTES_MAX}"
+    if not value.isprintable():
+        yield f"{where} must contain only printable characters"

@@ -1,0 +1,132 @@
+"""`UpstreamConfig` of `service-defaults`: how a service calls others (`agent/structs/config_entry.go`).
+
+Proxies never see these structs. The servers convert them to the free-form `config` of each upstream.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Self
+
+from msgspec import UNSET, field
+from msgspec.structs import replace
+
+from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.catalog.types import MeshGatewayConfig
+from proconsul.domain.fields import Kept, Tag, declared_fields
+from proconsul.domain.mesh.config_entries.entry import WILDCARD
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote as quote
+
+EXACT_BALANCE = "exact_balance"
+
+
+def as_config(struct: GoStruct) -> dict[str, Any]:
+    """Returns the fields that are set, with the keys that they have in a free-form `config`."""
+    return {
+        member.config_name: as_config(value) if isinstance(value, GoStruct) else value
+        for member in declared_fields(type(struct))
+        if (value := getattr(struct, member.name)) != member.default and Tag.KEPT not in member.tags
+    }
+
+
+def balance_problems(key: str, value: str) -> Iterator[str]:
+    """Yields an error unless `value` is a way to spread connections over Envoy's threads."""
+    if value not in ("", EXACT_BALANCE):
+        yield f'invalid value for {key}: {quote(value)}, use "{EXACT_BALANCE}" or leave it out'
+
+
+class UpstreamLimits(GoStruct, frozen=True, gc=False):
+    """The circuit breakers of a cluster. 0 is a limit, too."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    max_connections: Int64 | None = None
+    max_pending_requests: Int64 | None = None
+    max_concurrent_requests: Int64 | None = None
+
+    def problems(self) -> Iterator[str]:
+        for key, limit in as_config(self).items():
+            if limit < 0:
+                yield f"{key.replace('_', ' ')} cannot be negative"
+
+
+class PassiveHealthCheck(GoStruct, frozen=True, gc=False):
+    """When Envoy ejects an instance whose calls fail, and for how long."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    interval_ns: Int64 = 0
+    max_failures: Uint64 = 0
+    enforcing_consecutive_5xx: Uint64 | None = None
+    max_ejection_percent: Uint64 | None = None
+    base_ejection_time_ns: Int64 | None = None
+
+    def problems(self) -> Iterator[str]:
+        for key, value in as_config(self).items():
+            if value < 0:
+                yield f"passive health check {key} cannot be negative"
+            if value > 100 and key in ("enforcing_consecutive_5xx", "max_ejection_percent"):
+                yield f"passive health check {key} must be a percentage between 0 and 100"
+
+
+class UpstreamSettings(GoStruct, frozen=True, gc=False):
+    """The settings for the upstream `name`, or without a name for all."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    name: str = ""
+    envoy_listener_json: str = field(default="", name="EnvoyListenerJSON")
+    envoy_cluster_json: str = field(default="", name="EnvoyClusterJSON")
+    protocol: str = ""
+    connect_timeout_ms: Int64 = 0
+    limits: UpstreamLimits | None = None
+    passive_health_check: PassiveHealthCheck | None = None
+    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
+    balance_outbound_connections: str = ""
+    peer: Kept[str] = UNSET
+
+    def normalize(self) -> Self:
+        timeout_ms = max(self.connect_timeout_ms, 0)
+        return replace(self, protocol=go_lower(self.protocol), connect_timeout_ms=timeout_ms)
+
+    def problems(self) -> Iterator[str]:
+        yield from (self.passive_health_check or PassiveHealthCheck()).problems()
+        yield from (self.limits or UpstreamLimits()).problems()
+        yield from balance_problems(
+            "balance_outbound_connections", self.balance_outbound_connections
+        )
+        if (mode := self.mesh_gateway.mode) not in ("", "none", "local", "remote"):
+            yield f"invalid MeshGateway.Mode {quote(mode)}, use none, local or remote"
+
+
+class UpstreamConfiguration(GoStruct, frozen=True, gc=False):
+    """A setting of an override replaces the same setting of the defaults as a whole."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    overrides: list[UpstreamSettings] | None = None
+    defaults: UpstreamSettings | None = None
+
+    def normalize(self) -> Self:
+        overrides = [override.normalize() for override in self.overrides or ()]
+        defaults = self.defaults and self.defaults.normalize()
+        return replace(self, overrides=overrides or None, defaults=defaults)
+
+    def problems(self) -> Iterator[str]:
+        names = set()
+        for override in self.overrides or ():
+            prefix = f"error in upstream override for {override.name}: "
+            if not override.name:
+                yield prefix + "Name is required"
+            if override.name == WILDCARD:
+                yield prefix + "Wildcard name is not supported, use Defaults"
+            if go_lower(override.name) in names:
+                yield prefix + "it occurs twice, so merge the two"
+            names.add(go_lower(override.name))
+            yield from (prefix + problem for problem in override.problems())
+        if self.defaults is not None:
+            prefix = "error in upstream defaults: "
+            if self.defaults.name:
+                yield prefix + "Name must be empty"
+            yield from (prefix + problem for problem in self.defaults.problems())

@@ -1,0 +1,70 @@
+"""Applies `service-failover` entries: to the graph of a discovery chain, and to DNS names."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.catalog.types import CONSUL_SERVICE
+from proconsul.domain.mesh.config_entries.kinds import WILDCARD
+from proconsul.domain.mesh.config_entries.service_failover import NEAREST
+from proconsul.domain.mesh.discovery_chain.graph import COST_MAX, NO_RESOLVER, Graph, Target
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
+from proconsul.util.gocase import go_lower
+
+
+def fails_over(service: str, entries: ChainEntries) -> bool:
+    """Returns True if the service's own entry, or else the default, asks for the nearest datacenter."""
+    entry = entries.failover(service) or entries.failover(WILDCARD)
+    return entry is not None and entry.mode == NEAREST and go_lower(service) != CONSUL_SERVICE
+
+
+def dns_failover(
+    service: str, entries: ChainEntries, ranking: Sequence[Neighbor]
+) -> list[Neighbor]:
+    """Returns the datacenters in which DNS looks for a service without healthy local instances, in order.
+
+    The failover of a resolver replaces the ranking. DNS cannot follow it to another service.
+    """
+    if not fails_over(service, entries):
+        return []
+    reachable = {neighbor.datacenter: neighbor for neighbor in ranking if neighbor.reachable}
+    resolver = entries.resolver(service) or NO_RESOLVER
+    failovers = resolver.failover or {}
+    listed = failovers.get(resolver.default_subset, failovers.get(WILDCARD))
+    if listed is None:
+        return list(reachable.values())
+    return [
+        reachable.pop(target.datacenter)
+        for target in listed.alternatives()
+        if target.datacenter in reachable and go_lower(target.service) in ("", go_lower(service))
+    ]
+
+
+def add_nearest(graph: Graph, request: CompileRequest, entries: ChainEntries) -> None:
+    """Adds a target for each ranked datacenter to the local resolvers that have no failover of their own."""
+    ranking = sorted(request.ranking, key=lambda neighbor: not neighbor.reachable)
+    del ranking[max(COST_MAX // graph.cost, 1) :]  # each datacenter may repeat all targets
+    for node in graph.nodes.values():
+        home = node.target
+        if home and home.datacenter == request.use_datacenter and _follows_ranking(home, entries):
+            node.nearest = []
+            for neighbor in ranking:
+                target = Target(
+                    home.service, home.subset, home.namespace, neighbor.datacenter, home.partition
+                )
+                target.neighbor = neighbor
+                graph.targets[target.id] = target
+                node.nearest.append((target.id, neighbor))
+
+
+def _follows_ranking(target: Target, entries: ChainEntries) -> bool:
+    if target.peer or not fails_over(target.service, entries):
+        return False
+    resolver = entries.resolver(target.service) or NO_RESOLVER
+    defaults = entries.service(target.service)
+    return not (
+        (resolver.failover or {}).keys() & {target.subset, WILDCARD}
+        or (resolver.redirect and resolver.redirect.datacenter)
+        or (defaults and defaults.external_sni)
+    )

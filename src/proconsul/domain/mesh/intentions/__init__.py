@@ -1,0 +1,1 @@
+"""Intentions, and the conversion between their two forms."""

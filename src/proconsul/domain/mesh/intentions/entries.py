@@ -1,0 +1,195 @@
+"""Converts between the two forms of intentions (ADR 14).
+
+A *row* is an intention as Consul 1.8 stores it. A *source* is one in a `service-intentions` entry. Readers
+get both as `Intention`.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.domain.base import is_nil
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    EVERY_REQUEST,
+    IntentionJWTRequirement,
+    IntentionPermission,
+    provider_names,
+)
+from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.util.gocase import go_lower
+
+_ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
+
+
+def source_id(source: str, destination: str) -> str:
+    """Returns the ID of a source of an entry. It is the same in all datacenters."""
+    return str(uuid.uuid5(_ID_NAMESPACE, ascii((go_lower(source), go_lower(destination)))))
+
+
+def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:
+    """Returns a source as an intention. With permissions its action is `deny`, for readers that skip them."""
+    intention = Intention(
+        id=source.legacy_id or source_id(source.name, entry.name),
+        description=source.description,
+        source_name=source.name,
+        destination_name=entry.name,
+        action=ixn.DENY if source.permissions else source.action,
+        permissions=source.permissions,
+        meta=source.legacy_meta or entry.meta or {},
+        create_index=entry.create_index,
+        modify_index=entry.modify_index,
+        source_namespace=source.namespace,
+        destination_namespace=entry.namespace,
+        source_type=source.type,
+        source_peer=source.peer or UNSET,
+        source_sameness_group=source.sameness_group or UNSET,
+        source_partition=source.partition or UNSET,
+        destination_partition=entry.partition or UNSET,
+    )
+    created, updated = source.raw_legacy_create_time, source.raw_legacy_update_time
+    if not (is_nil(created) or is_nil(updated)):
+        intention = replace(intention, raw_created_at=created, raw_updated_at=updated)
+    if intention.unsupported_condition:
+        intention = replace(intention, action=ixn.DENY, permissions=UNSET)
+    if entry.jwt and entry.jwt.providers:
+        intention = _requiring(intention, entry.jwt)
+    return ixn.with_hash(ixn.completed(intention))
+
+
+def _requiring(intention: Intention, jwt: IntentionJWTRequirement) -> Intention:
+    """Adds a token requirement. `allow` becomes a permission, so that readers that skip both deny."""
+    if intention.action == ixn.ALLOW:
+        return replace(intention, jwt=jwt, action=ixn.DENY, permissions=[EVERY_REQUEST])
+    return replace(intention, jwt=jwt)
+
+
+def intentions_of(entry: ServiceIntentionsConfigEntry) -> list[Intention]:
+    """Returns all sources of an entry as intentions."""
+    return [intention_of(entry, source) for source in entry.sources or ()]
+
+
+def source_of(intention: Intention) -> SourceIntention:
+    """Returns an intention as a source for the entry of its destination. With an ID, it keeps its times."""
+    source = SourceIntention(
+        name=intention.source_name,
+        namespace=intention.source_namespace,
+        action=intention.action,
+        permissions=intention.permissions or None,
+        type=intention.source_type,
+        description=intention.description,
+        legacy_meta=intention.meta,
+        legacy_id=intention.id,
+        raw_legacy_create_time=intention.raw_created_at,
+        raw_legacy_update_time=intention.raw_updated_at,
+    )
+    return source if intention.id else source.without_id()
+
+
+def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intention]:
+    """Returns the intentions that apply. A source hides the row between the same two services.
+
+    An entry's JWT also binds the rows for its destination, since Consul would keep them in the entry.
+    """
+    required = {source.destination_name: source.jwt for source in sources if source.jwt}
+    rows = (
+        ixn.with_hash(_requiring(row, jwt)) if (jwt := required.get(row.destination_name)) else row
+        for row in rows
+    )
+    sources = [source for source in sources if not source.is_foreign]
+    hidden = {source.sides for source in sources}
+    return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
+
+
+def as_rows(
+    rows: Iterable[Intention], entries: Iterable[ServiceIntentionsConfigEntry]
+) -> list[Intention]:
+    """Returns both forms as rows that Consul 1.8 can store. Sources with permissions become denials."""
+    sources = [source for entry in entries for source in intentions_of(entry)]
+    # Consul's entries may spell a source in two ways, but only one row can be stored. A denial wins.
+    ordered = sorted(merged(rows, sources), key=lambda row: row.action == ixn.DENY)
+    return [
+        replace(row, permissions=UNSET, jwt=UNSET) if row.action == ixn.DENY else row
+        for row in {row.sides: row for row in ordered}.values()
+    ]
+
+
+def as_entries(
+    rows: Iterable[Intention], entries: Iterable[ServiceIntentionsConfigEntry]
+) -> Iterator[ServiceIntentionsConfigEntry]:
+    """Yields both forms as entries that allow no further call, sorted by name.
+
+    Spellings of a destination that differ only in case share one entry. It takes only the denials of the
+    other spellings.
+    """
+    stored = {go_lower(entry.name): entry for entry in entries}
+    groups: dict[str, list[Intention]] = {name: [] for name in stored}
+    for row in sorted(rows, key=lambda row: (-row.precedence, row.source_name)):
+        if {row.source_namespace, row.destination_namespace} <= {
+            ixn.DEFAULT_NAMESPACE,
+            ixn.WILDCARD,
+        }:
+            groups.setdefault(go_lower(row.destination_name), []).append(row)
+    for key, group in sorted(groups.items()):
+        entry = stored.get(key) or ServiceIntentionsConfigEntry(
+            name=max(row.destination_name for row in group),
+            create_index=min(row.create_index for row in group),
+            modify_index=max(row.modify_index for row in group),
+        )
+        yield _with_rows(entry, group) if group else entry
+
+
+def _with_rows(
+    entry: ServiceIntentionsConfigEntry, rows: list[Intention]
+) -> ServiceIntentionsConfigEntry:
+    """Adds rows that are sorted by precedence, except for those that decide no call."""
+    hidden = {intention.sides for intention in intentions_of(entry) if not intention.is_foreign}
+    local = {source.name: source for source in entry.sources or () if source.is_local}
+    for row in rows:
+        if row.destination_name != entry.name:
+            applies = row.action == ixn.DENY
+        else:
+            # Without its wildcard namespace, `web => */*` would outrank `* => *`.
+            is_outranked = row.destination_namespace == ixn.WILDCARD and ixn.WILDCARD in local
+            applies = not is_outranked and row.source_name not in local
+        if applies and row.sides not in hidden:
+            local[row.source_name] = replace(source_of(row), namespace="")
+    return entry.with_sources(
+        [*(s for s in entry.sources or () if not s.is_local), *local.values()]
+    )
+
+
+def has_later_matchers(permissions: Iterable[IntentionPermission]) -> bool:
+    """Returns True for `Contains` and `IgnoreCase`, which Consul 1.16 would silently drop."""
+    headers = (header for rule in permissions if rule.http for header in rule.http.header or ())
+    return any(header.contains or header.ignore_case for header in headers)
+
+
+def for_consul(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of the sources that Consul 1.16 would misread."""
+    sources = [
+        _denied(source) if has_later_matchers(source.permissions or ()) else source
+        for source in entry.sources or ()
+    ]
+    return replace(entry, sources=sources or entry.sources)
+
+
+def without_conditions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of the sources that need HTTP or a JWT provider."""
+    if provider_names(entry.jwt):
+        return denying_all(entry)
+    return replace(entry, sources=[_denied(s) if s.permissions else s for s in entry.sources or ()])
+
+
+def denying_all(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of all sources."""
+    return replace(entry, sources=list(map(_denied, entry.sources or ())), jwt=None)
+
+
+def _denied(source: SourceIntention) -> SourceIntention:
+    return replace(source, action=ixn.DENY, permissions=None)

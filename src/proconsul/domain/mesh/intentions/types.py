@@ -1,0 +1,355 @@
+"""Intentions, which allow or deny connections between services (`agent/structs/intention.go`).
+
+This module also has the rules that all servers must apply in the same way: precedence, hash, validation and
+matching.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Annotated
+
+from msgspec import UNSET, Raw, UnsetType, field
+from msgspec.structs import replace
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
+from proconsul.domain.catalog.definitions import multierror
+from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.errors import DomainError
+from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.config_entries import intention_permissions
+from proconsul.domain.mesh.config_entries.entry import META_VALUE_LENGTH_MAX, meta_problems
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionJWTRequirement,
+    IntentionPermission,
+)
+from proconsul.domain.mesh.config_entries.kinds import (
+    JWTProviderConfigEntry,
+    ServiceIntentionsConfigEntry,
+    SourceIntention,
+)
+from proconsul.domain.mesh.requests import IntentionMatchEntry
+from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.util.gocase import go_lower
+from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
+
+ALLOW, DENY = intention_permissions.ALLOW, intention_permissions.DENY
+SOURCE_CONSUL = intention_permissions.SOURCE_CONSUL
+CREATE, UPDATE, DELETE = "create", "update", "delete"
+UPSERT, DELETE_ALL = "upsert", "delete-all"
+"""Since Consul 1.9. The first names an intention by its services. The second ends the migration."""
+FORMAT_KEY, FORMAT_ENTRIES = "intention-format", "config-entry"
+"""The row of system metadata that marks a datacenter as migrated: all its intentions are in entries."""
+ORIGIN_ENTRIES = "config"
+MATCH_SOURCE, MATCH_DESTINATION = "source", "destination"
+WILDCARD = "*"
+DEFAULT_NAMESPACE = "default"
+LATER_FIELDS = (
+    "source_peer",
+    "source_sameness_group",
+    "source_partition",
+    "destination_partition",
+    "jwt",
+)
+"""Fields with which later versions of Consul narrow an intention. We read them, but never write them."""
+_ANY_SPELLING = "any spelling of the destination"
+_ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
+
+
+class InvalidIntentionError(DomainError):
+    """The intention must not be written. The message is Consul's."""
+
+
+class Intention(GoStruct, frozen=True, gc=False):
+    """One rule. Names and namespaces may be `*`. The only other namespace is `default`."""
+
+    id: str = ""
+    description: str = ""
+    source_namespace: str = field(default="", name="SourceNS")
+    source_name: str = ""
+    destination_namespace: str = field(default="", name="DestinationNS")
+    destination_name: str = ""
+    source_type: str = ""
+    action: str = ""
+    default_addr: str = ""
+    default_port: Int64 = 0
+    meta: dict[str, str] | None = None
+    precedence: Int64 = 0
+    raw_created_at: Raw = _ZERO_TIME
+    raw_updated_at: Raw = _ZERO_TIME
+    raw_hash: Raw = NIL
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+    permissions: Annotated[
+        list[IntentionPermission] | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER
+    ] = UNSET
+    """They take the place of `action`. Without any, the encoding is that of Consul 1.8."""
+    source_peer: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    source_sameness_group: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    source_partition: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    destination_partition: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    jwt: Annotated[IntentionJWTRequirement | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER] = (
+        field(default=UNSET, name="JWT")
+    )
+
+    @property
+    def is_foreign(self) -> bool:
+        """True if a side is in a cluster peer or another partition, so that no call here matches."""
+        partitions = (self.source_partition, self.destination_partition)
+        return bool(self.source_peer) or any(name and name != "default" for name in partitions)
+
+    @property
+    def unsupported_condition(self) -> str:
+        """The field that cannot be evaluated here, or "". With one, the intention denies its source."""
+        if self.source_sameness_group:
+            return "SamenessGroup"
+        return "" if self.source_type in ("", SOURCE_CONSUL) else "SourceType"
+
+    @property
+    def created_at_ns(self) -> int:
+        """Unix time in nanoseconds. Raises `WireError` if a peer sent something else."""
+        return decode_time(bytes_of(self.raw_created_at))
+
+    @property
+    def updated_at_ns(self) -> int:
+        """Unix time in nanoseconds. Raises `WireError` if a peer sent something else."""
+        return decode_time(bytes_of(self.raw_updated_at))
+
+    @property
+    def hash(self) -> bytes:
+        """The hash of the contents; b"" if it was never computed."""
+        return bytes_of(self.raw_hash)
+
+    @property
+    def sides(self) -> tuple[str, ...]:
+        """Source and destination, each with its namespace, in lower case. No two intentions share them."""
+        names = (
+            self.source_namespace, self.source_name,
+            self.destination_namespace, self.destination_name,
+        )  # fmt: skip
+        return tuple(map(go_lower, names))
+
+    @property
+    def summary(self) -> str:
+        """The intention in the form of Consul's errors."""
+        return (
+            f"{self.action.upper()} {self.source_namespace}/{self.source_name} => "
+            f"{self.destination_namespace}/{self.destination_name} "
+            f"(ID: {self.id}, Precedence: {self.precedence})"
+        )
+
+    def check_raw(self) -> None:
+        """Checks that every server can read the times and the hash. Raises `WireError`."""
+        _ = self.created_at_ns, self.updated_at_ns, self.hash
+
+    def created(self, unix_ns: int) -> Intention:
+        """Returns the intention with the time of its creation and last change."""
+        now = raw_bytes(encode_time(unix_ns))
+        return replace(self, raw_created_at=now, raw_updated_at=now)
+
+    def updated(self, unix_ns: int) -> Intention:
+        """Returns the intention with the time of its last change."""
+        return replace(self, raw_updated_at=raw_bytes(encode_time(unix_ns)))
+
+
+class IndexedIntentions(QueryMeta, frozen=True, gc=False):
+    intentions: list[Intention] | None = None
+    entries: list[ServiceIntentionsConfigEntry] | UnsetType = UNSET
+    """Set if the request asks for `stored_intentions`. Their sources are then not in `intentions`."""
+    data_origin: str | UnsetType = UNSET
+    """`ORIGIN_ENTRIES` if the datacenter is migrated."""
+
+
+class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
+    """One list for each requested name, sorted by precedence."""
+
+    matches: list[list[Intention] | None] | None = None
+    removed_datacenters: tuple[str, ...] | UnsetType = UNSET
+    """Their services are denied regardless of the intentions. Consul does not have this field."""
+    jwt_providers: list[JWTProviderConfigEntry] | UnsetType = UNSET
+    """The providers that the matches name, so that a proxy gets both at once. Those that the caller may not
+    read have only their name. Consul does not have this field."""
+
+
+class IntentionMutation(GoStruct, frozen=True, gc=False):
+    """A change of one source of an entry, as leaders of Consul 1.9 and later write it to the log."""
+
+    id: str = ""
+    destination: ServiceName = ServiceName()
+    source: ServiceName = ServiceName()
+    value: SourceIntention | None = None
+
+
+class IntentionRequest(WriteRequest, frozen=True, gc=False):
+    datacenter: str = ""
+    op: str = ""
+    intention: Intention | None = None
+    mutation: IntentionMutation | UnsetType | None = UNSET
+
+
+class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
+    allowed: bool = False
+
+
+def without_later_fields(intention: Intention) -> Intention:
+    """Drops the empty `LATER_FIELDS` of a write. Raises `InvalidIntentionError` if one is set."""
+    if intention.is_foreign or intention.source_sameness_group or intention.jwt:
+        raise InvalidIntentionError(
+            "intentions with cluster peers, partitions or JWT are not supported"
+            + (" here: set JWT in the service-intentions entry" if intention.jwt else "")
+        )
+    return replace(intention, **dict.fromkeys(LATER_FIELDS, UNSET))
+
+
+def completed(intention: Intention) -> Intention:
+    """Returns the intention with the source's type, the namespaces and the precedence."""
+    intention = replace(
+        intention,
+        permissions=intention.permissions or UNSET,
+        source_type=intention.source_type or SOURCE_CONSUL,
+        source_namespace=intention.source_namespace or DEFAULT_NAMESPACE,
+        destination_namespace=intention.destination_namespace or DEFAULT_NAMESPACE,
+    )
+    return replace(intention, precedence=precedence(intention))
+
+
+def precedence(intention: Intention) -> int:
+    """Returns the precedence. The highest one decides."""
+    return intention_permissions.precedence_of(
+        (intention.source_namespace, intention.source_name),
+        (intention.destination_namespace, intention.destination_name),
+    )
+
+
+def with_hash(intention: Intention) -> Intention:
+    """Adds the hash for replication. It ignores `int` fields, because Go cannot write them into a hash."""
+    digest = hashlib.blake2b(digest_size=32)
+    for text in (
+        intention.id, intention.description, intention.source_namespace, intention.source_name,
+        intention.destination_namespace, intention.destination_name, intention.source_type, intention.action,
+        intention.default_addr,
+    ):  # fmt: skip
+        digest.update(text.encode("utf-8", "surrogateescape"))
+    for key, value in sorted((intention.meta or {}).items()):
+        digest.update(key.encode("utf-8", "surrogateescape"))
+        digest.update(value.encode("utf-8", "surrogateescape"))
+    return replace(intention, raw_hash=raw_bytes(digest.digest()))
+
+
+def validate(intention: Intention) -> None:
+    """Raises `InvalidIntentionError` with all problems of a completed intention."""
+    problems = [
+        f"{name} must be set"
+        for name, value in (
+            ("SourceNS", intention.source_namespace), ("SourceName", intention.source_name),
+            ("DestinationNS", intention.destination_namespace),
+            ("DestinationName", intention.destination_name),
+        )
+        if not value
+    ]  # fmt: skip
+    problems += _wildcard_problems("Source", intention.source_namespace, intention.source_name)
+    problems += _wildcard_problems(
+        "Destination", intention.destination_namespace, intention.destination_name
+    )
+    if len(intention.description.encode("utf-8", "surrogateescape")) > META_VALUE_LENGTH_MAX:
+        problems.append(f"Description exceeds maximum length {META_VALUE_LENGTH_MAX}")
+    problems += meta_problems(intention.meta)
+    if intention.action not in (ALLOW, DENY):
+        problems.append("Action must be set to 'allow' or 'deny'")
+    if intention.source_type != SOURCE_CONSUL:
+        problems.append("SourceType must be set to 'consul'")
+    if problems:
+        raise InvalidIntentionError(multierror(problems))
+
+
+def _wildcard_problems(side: str, namespace: str, name: str) -> list[str]:
+    partial = "wildcard character '*' cannot be used with partial values"
+    problems = []
+    if namespace != WILDCARD and WILDCARD in namespace:
+        problems.append(f"{side}NS: {partial}")
+    if name != WILDCARD:
+        if WILDCARD in name:
+            problems.append(f"{side}Name: {partial}")
+        if namespace == WILDCARD:
+            problems.append(f"{side}Name: exact value cannot follow wildcard namespace")
+    return problems
+
+
+def can_read(intention: Intention, authorizer: Authorizer) -> bool:
+    """Returns True if the token may read the intentions of the source or of the destination."""
+    return any(
+        name and authorizer.intention_read(name)
+        for name in (intention.source_name, intention.destination_name)
+    )
+
+
+def can_write(intention: Intention, authorizer: Authorizer) -> bool:
+    """Returns True if the token may write the intentions of the destination, which must be named."""
+    if authorizer.is_unrestricted():
+        return True
+    return bool(intention.destination_name) and authorizer.intention_write(
+        intention.destination_name
+    )
+
+
+class Ranked:
+    """All intentions, sorted by precedence, with an index by the names on both sides."""
+
+    __slots__ = ("_places", "all", "by_id")
+
+    def __init__(self, intentions: Iterable[Intention] = (), *, is_migrated: bool = False) -> None:
+        """Once migrated, all spellings of a destination share one entry, whose denials apply to them all."""
+        self.all = sorted(intentions, key=_rank)
+        """In the order of Consul's `IntentionPrecedenceSorter`."""
+        self.by_id = {intention.id: intention for intention in self.all}
+        self._places: dict[tuple[str, str, str], list[int]] = {}
+        """Positions in `all` by side, namespace and name."""
+        for place, intention in enumerate(self.all):
+            for key in (
+                (MATCH_SOURCE, intention.source_namespace, intention.source_name),
+                (MATCH_DESTINATION, intention.destination_namespace, intention.destination_name),
+            ):
+                self._places.setdefault(key, []).append(place)
+            if is_migrated and intention.action == DENY and not intention.permissions:
+                key = (
+                    _ANY_SPELLING,
+                    intention.destination_namespace,
+                    go_lower(intention.destination_name),
+                )
+                self._places.setdefault(key, []).append(place)
+
+    def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
+        """Returns the intentions that match a name as source or destination."""
+        wanted = {(WILDCARD, WILDCARD)}
+        namespace = entry.namespace or DEFAULT_NAMESPACE  # Consul's agents leave it to the servers
+        if namespace != WILDCARD:
+            wanted |= {(namespace, WILDCARD), (namespace, entry.name)}
+        keys = [(side, *names) for names in wanted]
+        if side == MATCH_DESTINATION:
+            keys.append((_ANY_SPELLING, namespace, go_lower(entry.name)))
+        places = {place for key in keys for place in self._places.get(key, ())}
+        return [self.all[place] for place in sorted(places)]
+
+
+def _rank(intention: Intention) -> tuple[int, str, str, str, str]:
+    return (
+        -intention.precedence,
+        intention.source_namespace,
+        intention.source_name,
+        intention.destination_namespace,
+        intention.destination_name,
+    )
+
+
+def decides(intention: Intention, namespace: str, name: str) -> bool | None:
+    """Returns whether the intention allows a source to connect; None if it does not match that source."""
+    matches_namespace = intention.source_namespace in (WILDCARD, namespace or DEFAULT_NAMESPACE)
+    if (
+        intention.is_foreign
+        or not matches_namespace
+        or intention.source_name not in (WILDCARD, name)
+    ):
+        return None
+    return intention.action == ALLOW and not (intention.jwt or intention.unsupported_condition)

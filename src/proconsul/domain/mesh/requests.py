@@ -1,0 +1,109 @@
+"""Requests about config entries and intentions (`agent/structs/config_entry.go`, `intention.go`)."""
+
+from __future__ import annotations
+
+from msgspec import UNSET, UnsetType, field
+
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.catalog.types import MeshGatewayConfig, ServiceName
+from proconsul.domain.options import QueryOptions
+
+
+class ConfigEntryQuery(QueryOptions, frozen=True, gc=False):
+    """Requests one entry by kind and name, or all entries of a kind."""
+
+    kind: str = ""
+    name: str = ""
+    datacenter: str = ""
+
+
+class ServiceId(GoStruct, frozen=True, gc=False):
+    """Go's `structs.ServiceID`."""
+
+    id: str = ""
+
+
+class PeeredServiceName(GoStruct, frozen=True, gc=False):
+    """A service of this cluster, or with `peer` one that is imported from another."""
+
+    service_name: ServiceName = ServiceName()
+    peer: str = ""
+
+
+class ServiceConfigRequest(QueryOptions, frozen=True, gc=False):
+    """Requests the settings that config entries give a service and its upstreams.
+
+    Versions of Consul name the upstreams in different fields. The response has the form that belongs to the
+    field: `upstreams` before 1.7, then `upstream_ids`, and today `upstream_service_names`.
+    """
+
+    name: str = ""
+    datacenter: str = ""
+    upstreams: list[str] | None = None
+    upstream_ids: list[ServiceId] | None = field(default=None, name="UpstreamIDs")
+    mesh_gateway: MeshGatewayConfig | UnsetType = UNSET
+    """The mode in the proxy's registration."""
+    mode: str | UnsetType = UNSET
+    upstream_service_names: list[PeeredServiceName] | UnsetType | None = UNSET
+
+
+class IntentionMatchEntry(GoStruct, frozen=True, gc=False):
+    namespace: str = ""
+    name: str = ""
+
+
+class IntentionQueryMatch(GoStruct, frozen=True, gc=False):
+    """`type` is `source` or `destination`."""
+
+    type: str = ""
+    entries: list[IntentionMatchEntry] | None = None
+
+
+class IntentionQueryCheck(GoStruct, frozen=True, gc=False):
+    """Asks whether one service may connect to another. The names must be exact."""
+
+    source_namespace: str = field(default="", name="SourceNS")
+    source_name: str = ""
+    destination_namespace: str = field(default="", name="DestinationNS")
+    destination_name: str = ""
+    source_type: str = ""
+
+
+class IntentionQueryExact(GoStruct, frozen=True, gc=False):
+    """Names one intention by its two services."""
+
+    source_namespace: str = field(default="", name="SourceNS")
+    source_name: str = ""
+    destination_namespace: str = field(default="", name="DestinationNS")
+    destination_name: str = ""
+    source_partition: str = ""
+    destination_partition: str = ""
+    source_peer: str = ""
+    source_sameness_group: str = ""
+
+
+class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
+    datacenter: str = ""
+    intention_id: str = ""
+    match: IntentionQueryMatch | None = None
+    check: IntentionQueryCheck | None = None
+    exact: IntentionQueryExact | UnsetType | None = UNSET
+    """Consul 1.9 and later always send this field, and our agents never do."""
+
+
+class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):
+    """Requests the discovery chain of a service for one datacenter, with a proxy's overrides."""
+
+    name: str = ""
+    evaluate_in_datacenter: str = ""
+    evaluate_in_namespace: str = ""
+    override_mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
+    override_protocol: str = ""
+    override_connect_timeout_ns: Int64 = 0
+    datacenter: str = ""
+    without_nearest: bool | UnsetType = UNSET
+    """Ignores `service-failover` entries, which would rename the clusters of hand-written Envoy JSON."""
+    evaluate_in_partition: str | UnsetType = UNSET
+    """Callers that send this field, even if it is empty, get today's form of the chain."""
+    any_form: bool | UnsetType = UNSET
+    """Asks for today's form, but accepts the one that a server of Consul 1.8 gives."""

@@ -1,0 +1,110 @@
+"""The virtual IPs by which transparent proxies recognize services, and the messages about them.
+
+The rows are Consul's (`agent/consul/state/catalog_schema.go`). `state.virtual_ips` allocates them.
+"""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network
+
+from msgspec import UNSET, Raw, UnsetType, field
+from msgspec.structs import replace
+
+from proconsul.domain.base import NIL, GoStruct, Uint64, bytes_of, raw_bytes
+from proconsul.domain.catalog.types import NodeService, Upstream
+from proconsul.domain.mesh import requests as mesh_requests
+from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
+
+VIRTUAL_NETWORK = IPv4Network("240.0.0.0/4")
+RESERVED_NETWORKS = (VIRTUAL_NETWORK, IPv4Network("127.0.0.0/8"))
+"""No registration or config entry can claim these addresses."""
+ENABLED, ENABLED_FOR_GATEWAYS = "virtual-ips", "virtual-ips-term-gateway"
+"""The keys of the system metadata that turn allocation on."""
+TAG = "consul-virtual"
+"""The tagged address of a sidecar. A terminating gateway has one for each service, with `GATEWAY_TAG`."""
+GATEWAY_TAG = f"{TAG}:"
+
+
+class AddressOwner(mesh_requests.PeeredServiceName, frozen=True, gc=False):
+    """A service of this datacenter, or one that is imported from `peer`."""
+
+    name: str | UnsetType = UNSET
+    """Snapshots of Consul 1.11 and 1.12 have this in place of `service_name`."""
+
+
+class ServiceVirtualIP(GoStruct, frozen=True, gc=False):
+    """The addresses of one service. As a command, it replaces `manual_ips`."""
+
+    service: AddressOwner = AddressOwner()
+    raw_ip: Raw = field(default=NIL, name="IP")
+    """The offset in `VIRTUAL_NETWORK`, as the 16 bytes of a `net.IP`."""
+    manual_ips: list[str] | None = field(default=None, name="ManualIPs")
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+
+    @property
+    def name(self) -> str:
+        """The service's name, as it was spelled when the address was allocated."""
+        return self.service.service_name.name
+
+    @property
+    def address(self) -> str:
+        return str(VIRTUAL_NETWORK[offset_of(self.raw_ip)])
+
+
+class FreeVirtualIP(GoStruct, frozen=True, gc=False):
+    """An offset that was released, or with `is_counter`, the highest one that was ever allocated."""
+
+    raw_ip: Raw = field(default=NIL, name="IP")
+    is_counter: bool = False
+
+
+def offset_of(raw_ip: Raw) -> int:
+    """Returns the offset in a row. Raises `WireError` if the field does not hold bytes."""
+    return int.from_bytes(bytes_of(raw_ip)[-4:]) % VIRTUAL_NETWORK.num_addresses
+
+
+def raw_offset(offset: int) -> Raw:
+    """Returns an offset as an IPv4-mapped IPv6 address, which is how Go stores it."""
+    return raw_bytes((0xFFFF << 32 | offset).to_bytes(16))
+
+
+def without_virtual_tags(service: NodeService) -> NodeService:
+    """Returns an instance without the tagged addresses that servers add to it."""
+    tagged = service.tagged_addresses or {}
+    own = {tag: address for tag, address in tagged.items() if tag.partition(":")[0] != TAG}
+    return replace(service, tagged_addresses=own or None)
+
+
+class ImplicitUpstream(GoStruct, frozen=True, gc=False):
+    """A service that intentions allow a transparent proxy to call. It has addresses or a destination."""
+
+    settings: Upstream = Upstream()
+    addresses: tuple[str, ...] = ()
+    destination: DestinationConfig | None = None
+
+
+class ImplicitUpstreamsRequest(QueryOptions, frozen=True, gc=False):
+    datacenter: str = ""
+    service_name: str = ""
+    gateway_mode: str = ""
+
+
+class IndexedImplicitUpstreams(QueryMeta, frozen=True, gc=False):
+    upstreams: tuple[ImplicitUpstream, ...] = ()
+    mesh_destinations_only: bool = False
+    mutual_tls_mode: str = ""
+
+
+class ManualVIPsRequest(WriteRequest, frozen=True, gc=False):
+    """Replaces the further addresses of a service, such as its cluster IP in Kubernetes."""
+
+    datacenter: str = ""
+    service: str = ""
+    manual_vips: list[str] | None = field(default=None, name="ManualVIPs")
+
+
+class ManualVIPsResponse(GoStruct, frozen=True, gc=False):
+    found: bool = False
+    unassigned_from: list[AddressOwner] | None = None

@@ -1,0 +1,1 @@
+"""The types of Raft's configuration, autopilot and snapshots."""

@@ -1,0 +1,216 @@
+"""Prepared queries (`agent/structs/prepared_query.go`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from msgspec import UNSET, UnsetType, field
+
+from proconsul.domain.acl.types import REDACTED
+from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.catalog.bounds import size_of
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.catalog.validate import check_node_meta
+from proconsul.domain.fields import Kept, Tag
+from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
+from proconsul.util.goduration import parse_duration_ns
+
+NAME_PREFIX_MATCH = "name_prefix_match"
+"""The only type of templates. The query's name is a prefix of the names that it answers."""
+
+CREATE, UPDATE, DELETE = "create", "update", "delete"
+
+SESSION_BYTES_MAX = 4 << 20
+"""The limit for one session's unnamed queries. Storing them needs no permissions."""
+UNNAMED_BYTES_MAX = 32 << 20
+"""The limit for the unnamed queries of all sessions together."""
+_FAILOVERS_MAX = 1024
+"""How many calls one execution may cause. A query may name the same datacenter many times."""
+
+
+class QueryFailoverTarget(GoStruct, frozen=True, gc=False):
+    """A datacenter for a failover, as clients since Consul 1.14 may name it."""
+
+    datacenter: str = ""
+    peer: Kept[str] = UNSET
+
+
+class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
+    """The datacenters for a failover: first the `nearest_n`, then the named ones."""
+
+    nearest_n: Int64 = 0
+    datacenters: list[str] | None = None
+    targets: Annotated[
+        list[QueryFailoverTarget] | UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
+    ] = UNSET
+
+    @property
+    def named(self) -> list[str]:
+        """The named datacenters, in either form."""
+        return self.datacenters or [target.datacenter for target in self.targets or ()]
+
+    def among(self, nearest: Sequence[str]) -> list[str]:
+        """Returns the datacenters to try, in order. `nearest` has all others, the nearest first."""
+        chosen = nearest[: max(self.nearest_n, 0)]
+        named = [dc for dc in self.named if dc in nearest and dc not in chosen]
+        return [*chosen, *named][:_FAILOVERS_MAX]
+
+
+class QueryDNSOptions(GoStruct, frozen=True, gc=False):
+    """The TTL of DNS answers, as a Go duration."""
+
+    ttl: str = ""
+
+
+class ServiceQuery(GoStruct, frozen=True, gc=False):
+    """Selects instances. If a tag begins with `!`, they must not have it."""
+
+    service: str = ""
+    failover: QueryDatacenterOptions = QueryDatacenterOptions()
+    only_passing: bool = False
+    ignore_check_ids: list[str] | None = field(default=None, name="IgnoreCheckIDs")
+    near: str = ""
+    tags: list[str] | None = None
+    node_meta: dict[str, str] | None = None
+    service_meta: dict[str, str] | None = None
+    connect: bool = False
+    peer: Kept[str] = UNSET
+
+
+class QueryTemplateOptions(GoStruct, frozen=True, gc=False):
+    """If a type is set, the query is a template, and its texts are filled in from the requested name."""
+
+    type: str = ""
+    regexp: str = ""
+    remove_empty_tags: bool = False
+
+
+class PreparedQuery(GoStruct, frozen=True, gc=False):
+    """A stored query. `token` is used when it is executed, and is hidden from most callers."""
+
+    id: str = ""
+    name: str = ""
+    session: str = ""
+    token: str = ""
+    template: QueryTemplateOptions = QueryTemplateOptions()
+    service: ServiceQuery = ServiceQuery()
+    dns: QueryDNSOptions = QueryDNSOptions()
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+
+    @property
+    def is_template(self) -> bool:
+        return bool(self.template.type)
+
+    @property
+    def acl_prefix(self) -> str | None:
+        """The name that permissions must cover; None if everybody who knows the ID may use the query."""
+        return self.name if self.name or self.is_template else None
+
+
+class PreparedQueryRequest(WriteRequest, frozen=True, gc=False):
+    """Creates, updates or deletes a query."""
+
+    datacenter: str = ""
+    op: str = ""
+    query: PreparedQuery | None = None
+
+
+class PreparedQuerySpecificRequest(QueryOptions, frozen=True, gc=False):
+    """Requests one query by its ID."""
+
+    datacenter: str = ""
+    query_id: str = ""
+
+
+class IndexedPreparedQueries(QueryMeta, frozen=True, gc=False):
+    queries: list[PreparedQuery] | None = None
+
+
+class PreparedQueryExecuteRequest(QueryOptions, frozen=True, gc=False):
+    """Executes or explains a query. `agent` is the caller.
+
+    Results are sorted by their distance to `source`.
+    """
+
+    datacenter: str = ""
+    query_id_or_name: str = field(default="", name="QueryIDOrName")
+    limit: Int64 = 0
+    connect: bool = False
+    source: QuerySource = QuerySource()
+    agent: QuerySource = QuerySource()
+
+
+class PreparedQueryExecuteRemoteRequest(QueryOptions, frozen=True, gc=False):
+    """Executes a query that the other datacenter does not have. It does not fail over any further."""
+
+    datacenter: str = ""
+    query: PreparedQuery = PreparedQuery()
+    limit: Int64 = 0
+    connect: bool = False
+
+
+class InAnyOrder(list[CheckServiceNode]):
+    """Instances in random order. Code in this process may shuffle them again."""
+
+
+class PreparedQueryExecuteResponse(QueryMeta, frozen=True, gc=False):
+    """The instances, the datacenter where they were found, and the number of failovers."""
+
+    service: str = ""
+    nodes: list[CheckServiceNode] | None = None
+    dns: QueryDNSOptions = QueryDNSOptions()
+    datacenter: str = ""
+    failovers: Int64 = 0
+
+
+class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):
+    """The query for a name, with its template filled in."""
+
+    query: PreparedQuery = PreparedQuery()
+
+
+def counted_bytes(query: PreparedQuery) -> int:
+    """Returns the size of a query for the limits: 4 KiB, its texts, and 64 bytes for each item."""
+    size = size_of(query)
+    return 4096 + size.chars + 64 * size.values
+
+
+def query_problem(query: PreparedQuery) -> str | None:
+    """Returns what is wrong with a query that is to be stored, in Consul's words (`parseQuery`), or None."""
+    service = query.service
+    if not query.name and not query.template.type and not query.session:
+        return "Must be bound to a session"
+    if query.token == REDACTED:
+        return (
+            f"Bad Token '{query.token}', it looks like a query definition with a redacted token"
+            " was submitted"
+        )
+    if not service.service:
+        return "Must provide a Service name to query"
+    return (
+        _failover_problem(service.failover)
+        or check_node_meta(service.node_meta, allow_reserved=True)
+        or _ttl_problem(query.dns.ttl)
+    )
+
+
+def _failover_problem(failover: QueryDatacenterOptions) -> str | None:
+    if failover.nearest_n < 0:
+        return f"Bad NearestN '{failover.nearest_n}', must be >= 0"
+    if failover.targets and (failover.nearest_n or failover.datacenters):
+        return "Targets cannot be populated with NearestN or Datacenters"
+    if failover.targets and not all(failover.named):
+        return "Each of the failover's Targets must name a Datacenter"
+    return None
+
+
+def _ttl_problem(ttl: str) -> str | None:
+    if not ttl:
+        return None
+    try:
+        ttl_ns = parse_duration_ns(ttl)
+    except ValueError as error:
+        return f"Bad DNS TTL '{ttl}': {error}"
+    return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else None

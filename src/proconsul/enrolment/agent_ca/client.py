@@ -1,0 +1,216 @@
+"""Keeps the certificate and the trusted roots of an agent with `agent_ca.enabled` current (ADR 21).
+
+The agent checks in with its servers when it starts, when the CA changes, and when about half of its
+certificate's life is over. Each new certificate is for a new key. Everything is on disk and in use before
+the agent confirms it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+from proconsul.agent.core import AgentCore
+from proconsul.cluster import tls_files
+from proconsul.cluster.identity import Identity
+from proconsul.domain.base import decode, encode
+from proconsul.domain.enrolment.agent_ca import (
+    AgentName,
+    Issued,
+    SignedRequest,
+    Trust,
+    TrustResponse,
+)
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.pki import agent_ca
+from proconsul.pki.agent_proofs import check_valid, claims_of, sign_request
+from proconsul.pki.certificates import CertificateError
+from proconsul.rpc import methods
+from proconsul.rpc.client.insecure import InsecureCaller
+from proconsul.util.errors import ConfigError, ProconsulError
+from proconsul.util.throttle import LogDeduplicator
+
+log = logging.getLogger("proconsul.agent.certificates")
+
+RENEW_AT_SHARE = (0.4, 0.5)
+"""The range spreads the agents' renewals, and ends before `CertificateWatch` warns."""
+RESCUE_AT_SHARE = 0.8
+RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
+WAIT_S = 300.0
+CALL_S = 10.0
+DRAIN_S = 2.0
+
+
+class CertificateRenewer:
+    """`run` works until it is cancelled."""
+
+    def __init__(
+        self,
+        core: AgentCore,
+        identity: Identity,
+        data_dir: Path,
+        source: str,
+        reload: Callable[[], None],
+        issue: Callable[[AgentName, str], Issued] | None = None,
+    ) -> None:
+        """Raises `ProconsulError` if the certificate is not this agent's.
+
+        `source` is the IP address to dial from, and `reload` puts the files into use. Only servers have
+        `issue`, which signs without a leader.
+        """
+        assert core.tls is not None
+        self._core, self._tls, self._datacenter = core, core.tls, identity.datacenter
+        self._data_dir, self._reload, self._issue = data_dir, reload, issue
+        self._without_certificate = InsecureCaller(core.tls, identity.domain, source)
+        self._rng = random.SystemRandom()
+        self._share = self._rng.uniform(*RENEW_AT_SHARE)
+        self._renewed_s = 0.0
+        self._trust: Trust | None = None
+        """The state of the CA that this process has carried out completely."""
+        self._accepted_since = agent_ca.oldest_generation(self._bundle)
+        """The generation of the oldest root under which open connections may have been verified."""
+        name = claims_of(core.tls.certificate_pem).name
+        own = identity.datacenter, identity.node_name.lower(), issue is not None
+        if (name.datacenter, name.node.lower(), name.is_server) != own:
+            raise ConfigError(
+                f"the certificate in {data_dir} is for the {'server' if name.is_server else 'client'}"
+                f" {name.node} in {name.datacenter}; set node_name, datacenter and server accordingly,"
+                " or enrol this machine again with `proconsul setup -join`"
+            )
+
+    @property
+    def _bundle(self) -> str:
+        return "".join(self._tls.authority_pems)
+
+    async def run(self) -> None:
+        """Checks in whenever it is necessary, and retries with backoff."""
+        pause_s, logged = RETRY_S_MIN, LogDeduplicator()
+        while True:
+            try:
+                await self._rescue()
+                if index := await self._check_in():
+                    pause_s = RETRY_S_MIN
+                    await self._wait(index)
+            except (ProconsulError, OSError) as error:
+                # The first failures are usual while the agent starts, or during an election.
+                if pause_s > 4 * RETRY_S_MIN and logged.should_log("", time.monotonic()):
+                    log.warning("cannot check in with the agents' CA: %s", str(error) or "timeout")
+                await asyncio.sleep(self._rng.uniform(pause_s / 2, pause_s))
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+    def _seconds_until(self, share: float) -> float:
+        """Returns the time until this share of the certificate's life is over; 0 if it is not valid."""
+        held, now = claims_of(self._tls.certificate_pem), time.time()
+        if now < held.issued_s - agent_ca.BACKDATE.total_seconds():
+            return 0.0
+        # Counting from the arrival keeps an agent whose clock is ahead from renewing without pause.
+        begins = max(held.issued_s, self._renewed_s if self._renewed_s <= now else 0)
+        return max(0.0, begins + share * (held.ends_s - begins) - now)
+
+    async def _wait(self, index: int) -> None:
+        """Returns when the CA has changed or the certificate is due."""
+        while left_s := self._seconds_until(self._share):
+            request = DCSpecificRequest(
+                datacenter=self._datacenter,
+                min_query_index=index,
+                max_query_time_ns=int(min(left_s + 0.01, WAIT_S) * 1e9),
+            )
+            with suppress(TimeoutError):  # a query that is repeated elsewhere would wait anew
+                async with asyncio.timeout(left_s + 1):
+                    if (await self._core.call(methods.AGENT_CA_TRUST, request)).index != index:
+                        return
+
+    async def _check_in(self) -> int:
+        """Returns the CA's index, or 0 if something has changed that the agent still has to confirm."""
+        key = agent_ca.new_key()
+        request = SignedRequest(
+            datacenter=self._datacenter,
+            csr=agent_ca.signing_request(key),
+            step=self._trust.step if self._trust else "",
+            is_due=not self._seconds_until(self._share),
+        )
+        response = await self._call(
+            sign_request(request, self._tls.certificate_pem + self._tls.key_pem)
+        )
+        if response.certificate or response.trust != self._trust:
+            await self._apply(response, key)
+        if response.certificate or response.trust.step != request.step:
+            return 0
+        if request.is_due:
+            raise CertificateError(f"{self._datacenter} has no signer; see its leader's log")
+        return response.index
+
+    async def _call(self, request: SignedRequest) -> TrustResponse:
+        """Asks as usual, and else without a client certificate, since the servers may refuse ours."""
+        method = methods.AGENT_CA_RENEW
+        try:
+            check_valid(request.certificate, datetime.now(UTC))
+            async with asyncio.timeout(CALL_S):
+                return await self._core.call(method, request)
+        except (ProconsulError, TimeoutError):
+            own = self._core.lan.local().name
+            known = [server.destination for server in self._core.router.servers(self._datacenter)]
+            if not (others := [server for server in known if server.node != own]):
+                raise
+        to, deadline = self._rng.choice(others), asyncio.get_running_loop().time() + CALL_S
+        body = await self._without_certificate.call(to, method.name, encode(request), deadline)
+        return decode(body, TrustResponse)
+
+    async def _apply(self, response: TrustResponse, key: str) -> None:
+        trust, chain, now = response.trust, response.certificate, datetime.now(UTC)
+        oldest = trust.roots[0].generation
+        if oldest < agent_ca.oldest_generation(self._bundle):
+            raise CertificateError("the servers offer a root that was retired; see their log")
+        check_valid(trust.roots[-1].certificate, now)
+        if chain:
+            check_valid(chain, now)
+            await self._install(key, Issued(chain, trust.bundle))
+        elif trust.bundle != self._bundle:
+            chain, key = self._tls.certificate_pem, self._tls.key_pem
+            await self._install(key, Issued(chain, trust.bundle))
+        if self._issue is not None:
+            await asyncio.to_thread(tls_files.write_trust, self._data_dir, trust)
+        if oldest > self._accepted_since:
+            await self._close_old_connections()
+        self._trust, self._accepted_since = trust, oldest
+
+    async def _install(self, key: str, issued: Issued) -> None:
+        before = self._tls.certificate_pem
+        await asyncio.to_thread(tls_files.install, self._data_dir, key, issued)
+        self._reload()
+        if self._tls.certificate_pem != before:
+            self._renewed_s = time.time()
+
+    async def _close_old_connections(self) -> None:
+        """Ends the connections that were made while a retired root was trusted.
+
+        Peers retire it at about the same time. After the first pause, they keep new connections, and calls
+        in flight end during the second.
+        """
+        withdrawn = self._tls.mark_connections()
+        await asyncio.sleep(DRAIN_S)
+        for datacenter in self._core.router.datacenters():
+            self._core.pool.retire(datacenter)
+        await asyncio.sleep(DRAIN_S)
+        withdrawn.set()
+
+    async def _rescue(self) -> None:
+        """Lets a server extend its own certificate, because Raft needs valid ones to elect a leader.
+
+        The key stays, since it is the one by which the leader recognises this server.
+        """
+        if self._issue is None or self._seconds_until(RESCUE_AT_SHARE):
+            return
+        chain, key = self._tls.certificate_pem, self._tls.key_pem
+        with suppress(ProconsulError):  # another server may be able to sign
+            issued = self._issue(claims_of(chain).name, agent_ca.signing_request(key))
+            await self._install(key, Issued(issued.certificate, self._bundle))
+            log.warning(
+                "this server has extended its own certificate, which was not renewed in time"
+            )

@@ -1,0 +1,67 @@
+"""The subsystem of the agents' CA. Without `agent_ca.enabled`, it runs nothing and refuses every call."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, NoReturn
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import SignedRequest, UnmanagedError
+from proconsul.rpc import methods as m
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.subsystem import Subsystem
+
+if TYPE_CHECKING:
+    from proconsul.net.tls_config import TlsContexts
+    from proconsul.raft.node import RaftNode
+    from proconsul.server.context import ServerContext
+    from proconsul.server.network import ServerNetwork
+
+
+def agent_ca(
+    context: ServerContext, raft: RaftNode, network: ServerNetwork, tls: TlsContexts | None
+) -> Subsystem:
+    """Returns the subsystem."""
+    data_dir = context.config.data_dir
+    if not context.config.agent_ca or tls is None or data_dir is None:
+        return _disabled(context)
+    # These load the X.509 library.
+    from proconsul.enrolment.agent_ca.renewal import AgentRegistry
+    from proconsul.enrolment.agent_ca.rotation import Rotation
+    from proconsul.enrolment.agent_ca.signers import Signers
+
+    def stay_here(request: SignedRequest) -> SignedRequest:
+        """Callers without a certificate must not reach other datacenters."""
+        return replace(request, datacenter=context.datacenter, token="")
+
+    agents = AgentRegistry(context, network.gossip.lan)
+    signers, rotation = Signers(context, tls, data_dir), Rotation(context, network.router)
+    sign = signers.sign_intermediate
+    return Subsystem(
+        [
+            Endpoint(m.AGENT_CA_RENEW, Cost.SIGNING, agents.renew, stay_here, needs_token=False),
+            Endpoint(m.AGENT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, sign, needs_token=False),
+            Endpoint(m.AGENT_CA_TRUST, Cost.POINT, signers.trust, needs_token=False),
+            Endpoint(m.AGENT_CA_PROGRESS, Cost.ROWS, agents.progress, needs_token=False),
+            Endpoint(m.AGENT_CA_REVOKE, Cost.WRITE, agents.revoke),
+            Endpoint(m.AGENT_CA_ROTATE, Cost.WRITE, rotation.rotate),
+            Endpoint(m.AGENT_CA_STATUS, Cost.EVERYBODY, rotation.status),
+        ],
+        signers.prepare,
+        leader_routines={"agent-ca-records": agents.forget_old},
+        primary_routines={"agent-ca-rotation": rotation.run},
+        secondary_routines={"agent-ca-replication": signers.follow_primary},
+        loops={
+            "agent-ca-watch": signers.watch,
+            "agent-ca-snapshot": partial(signers.keep_in_snapshot, raft),
+        },
+    )
+
+
+def _disabled(context: ServerContext) -> Subsystem:
+    async def refuse(_request: object, _call: Call) -> NoReturn:  # noqa: ASYNC124 - as all handlers
+        raise UnmanagedError(context.datacenter)
+
+    ours = (method for name, method in m.METHODS.items() if name.startswith("AgentCA."))
+    return Subsystem([Endpoint(method, Cost.POINT, refuse) for method in ours])

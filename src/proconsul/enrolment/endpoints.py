@@ -1,0 +1,196 @@
+"""`Invitation.*`, `Enrolment.*` and two calls for `auto_config`, which Consul does not have."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.enrolment.machines import Enrolment, EnrolmentRefusedError, Site, SiteRequest
+from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.ca.types import CASignRequest
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment import invitations, provisioning, tokens
+from proconsul.enrolment.sites import Sites
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.throttle import Throttle
+
+if TYPE_CHECKING:
+    from proconsul.cluster.router import Router
+    from proconsul.gossip.pool import GossipPool
+    from proconsul.net.tls_config import TlsContexts
+
+log = logging.getLogger("proconsul.enrolment")
+
+
+class _Endpoints:
+    def __init__(self, context: ServerContext, sites: Sites, tls: TlsContexts | None) -> None:
+        self._context, self._sites, self._tls = context, sites, tls
+        self._lock = asyncio.Lock()
+        """Serialises enrolments, since machines with different invitations may compete for a name."""
+        self._refusals = Throttle()
+        self._auto_config = None
+        if rules := context.config.auto_config:
+            from proconsul.enrolment.auto_config import (
+                AutoConfig,
+            )  # it loads the JOSE library
+
+            self._auto_config = AutoConfig(context, sites, rules)
+
+    async def request_settings(self, request: AutoConfigRequest, _call: Call) -> ClientSettings:
+        """Passes the request of a client without a certificate to the leader, never to another datacenter."""
+        if request.datacenter != self._context.datacenter:
+            raise DomainError(
+                f"this server is in {self._context.datacenter}: correct the setting datacenter"
+            )
+        return await self._context.call(methods.AUTO_CONFIG_ENROL, request)
+
+    async def initial_settings(self, request: InitialRequest, call: Call) -> InitialResponse:
+        """Does the same for a client of Consul, which gets its certificate in the same response."""
+        acl = self._context.config.acl
+        if not acl.allows_calls_by_default and not (acl.enabled and acl.default_policy == "deny"):
+            raise DomainError(
+                "a client of Consul cannot receive default_intention_policy, and would allow all calls: "
+                "run proconsul on it, or let ACLs deny by default"
+            )
+        datacenter, signed = request.datacenter or self._context.datacenter, None
+        ours = AutoConfigRequest(datacenter, request.node, "", request.jwt, request.earlier_token)
+        settings = await self.request_settings(ours, call)
+        if request.csr:
+            signing = CASignRequest(
+                datacenter=datacenter, csr=request.csr, token=settings.agent_token
+            )
+            signed = await self._context.call(methods.AUTO_ENCRYPT_SIGN, signing)
+        return InitialResponse(settings, signed)
+
+    async def enrol_client(self, request: AutoConfigRequest, _call: Call) -> ClientSettings:
+        if self._auto_config is None:
+            raise DomainError(
+                "Auto Config is disabled: set auto_config.authorization on all servers"
+            )
+        return await self._auto_config.enrol(request)
+
+    async def roots(self, _request: methods.Empty, _call: Call) -> str:
+        """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
+        return (
+            "".join(self._tls.authority_pems) if self._tls and self._context.config.agent_ca else ""
+        )
+
+    async def site(self, request: SiteRequest, call: Call) -> Site:
+        self._require_acl_write(call)
+        return self._sites.local(request.node)
+
+    async def create(self, request: inv.InviteRequest, call: Call) -> inv.InviteResponse:
+        self._require_acl_write(call)
+        call.authorizer.require("operator:write")
+        request.validate()
+        site = await self._sites.look_up(request.target)
+        return await invitations.create(self._context, request, site)
+
+    async def list_all(self, _request: DCSpecificRequest, call: Call) -> inv.InvitationList:
+        """Never blocks, because a status also changes without a commit."""
+        call.authorizer.require("acl:read")
+        rows = self._context.store.metadata.all(invitations.INVITATIONS).value
+        rows.sort(key=lambda row: row.expires_ns)
+        return inv.InvitationList(tuple(invitations.summarize(self._context, row) for row in rows))
+
+    async def revoke(self, request: inv.RevokeRequest, call: Call) -> bool:
+        call.authorizer.require("acl:write")
+        async with self._lock:
+            return await invitations.revoke(self._context, request.id)
+
+    async def redeem(self, request: inv.RedeemRequest, _call: Call) -> Enrolment:
+        try:
+            request.applicant.validate()
+            invitation = invitations.authorize(self._context, request)
+            site = await self._sites.look_up(invitation.datacenter, request.applicant.node)
+            async with self._lock:
+                # The writes of an abandoned enrolment may still be in flight.
+                await self._context.barrier()
+                return await self._enrol(request, site)
+        except EnrolmentRefusedError as error:
+            if self._refusals.take(asyncio.get_running_loop().time()) is not None:
+                log.warning("%s", error)
+            raise
+
+    async def _enrol(self, request: inv.RedeemRequest, site: Site) -> Enrolment:
+        """Makes all checks before the first write, and counts the use before any token exists."""
+        context, applicant, datacenter = self._context, request.applicant, site.datacenter
+        invitation = invitations.authorize(context, request)
+        certificate, key_hash = provisioning.sign(context, datacenter, applicant)
+        invitations.check_not_revoked(invitation, applicant.node, site)
+        invitations.other_uses(invitation, applicant, key_hash)
+        roster = provisioning.Roster(
+            await tokens.machine_tokens(context, datacenter),
+            [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
+        )
+        machine = provisioning.plan(
+            applicant,
+            key_hash,
+            site,
+            roster,
+            permitted_roles=invitation.roles,
+            founders=invitation.servers,
+            now_ns=context.unix_ns(),
+        )
+        await invitations.count_use(context, request, machine)
+        result = await provisioning.provision(context, machine, site, roster, certificate)
+        if datacenter in context.roles.current.removed:
+            # The removal may have listed the tokens before these were committed.
+            await invitations.revoke_datacenter(context, datacenter)
+            raise EnrolmentRefusedError(f"{datacenter} was removed from the federation")
+        log.info(
+            "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
+            machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,
+        )  # fmt: skip
+        return result
+
+    def _require_acl_write(self, call: Call) -> None:
+        """Without ACLs, every client could invite a server."""
+        if not self._context.config.acl.enabled:
+            raise DomainError(
+                "invitations need acl.enabled and agent_ca.enabled, which `proconsul setup` writes"
+                " for a new federation"
+            )
+        call.authorizer.require("acl:write")
+
+
+def enrolment(
+    context: ServerContext, lan: GossipPool, router: Router, tls: TlsContexts | None
+) -> Subsystem:
+    """Returns the subsystem."""
+    handlers = _Endpoints(context, Sites(context, lan, router), tls)
+    return Subsystem(
+        [
+            Endpoint(
+                methods.AUTO_CONFIG_ENROL, Cost.SIGNING, handlers.enrol_client, needs_token=False
+            ),
+            Endpoint(
+                methods.AUTO_CONFIG_REQUEST,
+                Cost.SIGNING,
+                handlers.request_settings,
+                needs_token=False,
+            ),
+            Endpoint(
+                methods.AUTO_CONFIG_INITIAL,
+                Cost.SIGNING,
+                handlers.initial_settings,
+                needs_token=False,
+            ),
+            Endpoint(methods.ENROLMENT_ROOTS, Cost.POINT, handlers.roots, needs_token=False),
+            Endpoint(methods.ENROLMENT_SITE, Cost.ROWS, handlers.site),
+            Endpoint(methods.INVITATION_CREATE, Cost.WRITE, handlers.create),
+            Endpoint(methods.INVITATION_LIST, Cost.ROWS, handlers.list_all),
+            Endpoint(methods.INVITATION_REDEEM, Cost.WRITE, handlers.redeem, needs_token=False),
+            Endpoint(methods.INVITATION_REVOKE, Cost.WRITE, handlers.revoke),
+        ],
+        prepare=partial(tokens.create_initial_tokens, context),
+        leader_routines={"invitation-reaping": partial(invitations.reap_forever, context)},
+    )

@@ -1,0 +1,259 @@
+"""Creates and stores invitations in the primary, and decides whether one admits a machine (ADR 20)."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import secrets
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment.machines import (
+    GATEWAY,
+    REPLICATION,
+    ROLES,
+    SERVER,
+    Applicant,
+    EnrolmentRefusedError,
+    Machine,
+    Site,
+)
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.roles import ROLES as DATACENTER_ROLES
+from proconsul.domain.system_metadata import Record
+from proconsul.enrolment.provisioning import trusted_roots
+from proconsul.enrolment.sites import primary_gateways
+from proconsul.enrolment.tokens import delete_tokens, machine_tokens
+from proconsul.pki.pins import pin_of
+from proconsul.server.context import ServerContext
+from proconsul.wire.gotime import format_time
+
+log = logging.getLogger("proconsul.enrolment")
+
+INVITATIONS = Record("invitation", inv.Invitation)
+INVITATIONS_MAX = 1000
+"""Each enrolment reads all invitations."""
+KEPT_NS = 24 * inv.HOUR_NS
+"""How long an invitation is listed after it has expired."""
+REAP_S = 600.0
+SECRET_BYTES = 32
+USUAL_SERVERS, USUAL_GATEWAYS = 3, 2
+_REMEDY = "create a new one with `proconsul federation invite`"
+
+
+def invitations_to(context: ServerContext, datacenter: str) -> list[inv.Invitation]:
+    """Returns the invitations to a datacenter, whatever their status."""
+    rows = context.store.metadata.all(INVITATIONS).value
+    return [row for row in rows if row.datacenter == datacenter]
+
+
+async def create(
+    context: ServerContext, request: inv.InviteRequest, site: Site
+) -> inv.InviteResponse:
+    """Stores an invitation and returns its line. Raises `DomainError` if no machine could use it."""
+    roles = tuple(role for role in ROLES if role in request.roles) or (SERVER, GATEWAY)
+    pins = tuple(map(pin_of, trusted_roots(context)))
+    _check_usable(context, request, roles, site)
+    servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
+    usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
+    line = inv.InvitationLine(
+        secret=secrets.token_urlsafe(SECRET_BYTES),
+        pins=pins,
+        datacenter=site.datacenter,
+        domain=context.config.identity.domain.rstrip("."),
+        roles=roles,
+        primary_datacenter=context.datacenter,
+        gateways=primary_gateways(context),
+        servers=site.rpc_addresses,
+    )
+    invitation = inv.Invitation(
+        secret_hash=inv.hash_secret(line.secret),
+        datacenter=site.datacenter,
+        roles=roles,
+        uses_max=request.uses or usual_uses,
+        servers=servers,
+        expires_ns=context.unix_ns() + (request.ttl_ns or inv.HOUR_NS),
+        pins=pins,
+        epoch=context.roles.current.latest.epoch,
+    )
+    warnings = await _warnings(context, site) if SERVER in roles else ()
+    if site.datacenter in context.roles.current.removed:
+        await _readmit(context, site.datacenter)
+    await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
+    log.info(
+        "created an invitation: id=%s datacenter=%s roles=%s uses=%d",
+        invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
+    )  # fmt: skip
+    return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
+
+
+async def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
+    """Returns what an operator has to know before the invited servers join."""
+    name = site.datacenter
+    if name in context.roles.current.removed:
+        return (
+            f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
+            " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
+        )
+    kinds = {row.kind for row in await machine_tokens(context, name)}
+    if site.problem and (site.has_started or REPLICATION in kinds):
+        return (
+            f"{name} has servers but does not answer, and new servers will wait for them. If they are"
+            f" all lost, run `proconsul federation remove {name}` and create a new invitation.",
+        )
+    return ()
+
+
+async def _readmit(context: ServerContext, datacenter: str) -> None:
+    """Makes the name of a removed datacenter usable for a new one."""
+    await revoke_datacenter(context, datacenter)  # the removal may have been interrupted
+    await context.update_record(
+        DATACENTER_ROLES, lambda _: context.roles.refresh().with_removal(datacenter, removed=False)
+    )
+    context.roles.refresh()
+
+
+def _check_usable(
+    context: ServerContext, request: inv.InviteRequest, roles: tuple[str, ...], site: Site
+) -> None:
+    name, primary = site.datacenter, context.datacenter
+    if len(context.store.metadata.all(INVITATIONS).value) >= INVITATIONS_MAX:
+        raise DomainError(
+            f"there are {INVITATIONS_MAX} invitations already, and each is kept for a day after it"
+            " expires: use one for many machines with -uses"
+        )
+    if name != primary and not primary_gateways(context):
+        raise DomainError(
+            f"{primary} has no mesh gateway through which {name} could reach it: start one, or add"
+            f" one with `proconsul federation invite -role gateway {primary}`"
+        )
+    if request.servers and (site.has_started or SERVER not in roles):
+        raise DomainError("-servers applies only to the servers of a new datacenter: leave it out")
+    exists = site.has_started or any(
+        not row.is_revoked or row.uses for row in invitations_to(context, name)
+    )
+    if SERVER not in roles and (not exists or name in context.roles.current.removed):
+        raise DomainError(
+            f"there is no datacenter {name}: correct the name, or invite its servers first"
+        )
+
+
+def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.InvitationSummary:
+    """Returns what operators may see of an invitation."""
+    status, _ = _validity(context, invitation)
+    is_used = status == inv.OPEN and len(invitation.uses) >= invitation.uses_max
+    return inv.InvitationSummary(
+        id=invitation.id,
+        datacenter=invitation.datacenter,
+        roles=invitation.roles,
+        uses=invitation.uses_max,
+        servers=invitation.servers,
+        nodes=tuple(machine.node for machine in invitation.uses),
+        expires=_expiry(invitation),
+        status=inv.USED if is_used else status,
+    )
+
+
+def _expiry(invitation: inv.Invitation) -> str:
+    return format_time(invitation.expires_ns - invitation.expires_ns % 10**9)
+
+
+def _validity(context: ServerContext, invitation: inv.Invitation) -> tuple[str, str]:
+    """Returns the status regardless of the uses, and the reason unless it is open."""
+    if invitation.is_revoked:
+        return inv.REVOKED, "was revoked"
+    if context.unix_ns() >= invitation.expires_ns:
+        return inv.EXPIRED, f"expired at {_expiry(invitation)}"
+    if invitation.epoch != context.roles.current.latest.epoch:
+        return inv.VOID, "was created before the primary changed"
+    if not any(pin_of(root) in invitation.pins for root in trusted_roots(context)):
+        return inv.VOID, "was created before the CA was rotated"
+    return inv.OPEN, ""
+
+
+def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitation:
+    """Returns the valid invitation that has this secret and these roles. Raises `EnrolmentRefusedError`."""
+    digest = inv.hash_secret(request.secret)
+    invitation = context.store.metadata.get(INVITATIONS, digest[: inv.ID_CHARS]).value
+    if invitation is None or not hmac.compare_digest(invitation.secret_hash, digest):
+        raise EnrolmentRefusedError(
+            f"the primary, {context.datacenter}, does not know this invitation. It has expired, or"
+            f" was created before the primary changed: {_REMEDY}"
+        )
+    if invitation.datacenter in context.roles.refresh().removed:
+        raise EnrolmentRefusedError(
+            f"the invitation {invitation.id} was revoked, because {invitation.datacenter} was removed"
+            f" from the federation: {_REMEDY}"
+        )
+    if reason := _validity(context, invitation)[1]:
+        raise EnrolmentRefusedError(f"the invitation {invitation.id} {reason}: {_REMEDY}")
+    for role in request.applicant.roles:
+        if role not in invitation.roles:
+            raise EnrolmentRefusedError(
+                f"the invitation {invitation.id} is for a {' or '.join(invitation.roles)}, not for"
+                f" a {role}: change -role, or {_REMEDY}"
+            )
+    return invitation
+
+
+def check_not_revoked(invitation: inv.Invitation, node: str, site: Site) -> None:
+    """Raises `EnrolmentRefusedError` if the node was revoked after it had used this invitation."""
+    if any(row.node == node and row.revoked_s < site.revoked_s for row in invitation.uses):
+        raise EnrolmentRefusedError(
+            f"{node} was revoked after it had used the invitation {invitation.id}: {_REMEDY}"
+        )
+
+
+def other_uses(
+    invitation: inv.Invitation, applicant: Applicant, key_hash: str
+) -> tuple[Machine, ...]:
+    """Returns the uses by other machines. Raises `EnrolmentRefusedError` if they leave none for this one."""
+    own = applicant.node, set(applicant.roles), key_hash
+    others = tuple(
+        row for row in invitation.uses if (row.node, set(row.roles), row.key_hash) != own
+    )
+    if len(others) >= invitation.uses_max:
+        raise EnrolmentRefusedError(f"the invitation {invitation.id} is used up: {_REMEDY}")
+    return others
+
+
+async def count_use(context: ServerContext, request: inv.RedeemRequest, machine: Machine) -> None:
+    """Records the machine atomically, once for each name, role and key. Raises `EnrolmentRefusedError`."""
+
+    def add(_: inv.Invitation | None) -> inv.Invitation:
+        invitation = authorize(context, request)
+        if machine in invitation.uses:
+            return invitation
+        others = other_uses(invitation, request.applicant, machine.key_hash)
+        return replace(invitation, uses=(*others, machine))
+
+    await context.update_record(INVITATIONS, add, authorize(context, request).id)
+
+
+async def revoke(context: ServerContext, invitation_id: str) -> bool:
+    """Revokes an invitation. Returns False if there is none with this ID."""
+    revoked = await context.update_record(
+        INVITATIONS, lambda old: old and replace(old, is_revoked=True), invitation_id
+    )
+    if revoked is not None:
+        log.info("revoked an invitation: id=%s", revoked.id)
+    return revoked is not None
+
+
+async def revoke_datacenter(context: ServerContext, datacenter: str) -> None:
+    """Revokes the invitations to a datacenter, and the tokens of its enrolled machines. May be repeated."""
+    for invitation in invitations_to(context, datacenter):
+        if not invitation.is_revoked:
+            await revoke(context, invitation.id)
+    await delete_tokens(context, await machine_tokens(context, datacenter))
+
+
+async def reap_forever(context: ServerContext) -> None:
+    """Deletes invitations that expired long ago, also in a former primary."""
+    while True:
+        for invitation in context.store.metadata.all(INVITATIONS).value:
+            if context.unix_ns() > invitation.expires_ns + KEPT_NS:
+                await context.update_record(INVITATIONS, lambda _: None, invitation.id)
+        await asyncio.sleep(REAP_S)

@@ -1,0 +1,101 @@
+"""Finds out what enrolment needs to know about a datacenter, which may be new or unreachable."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from typing import TYPE_CHECKING
+
+from proconsul.cluster.server_members import server_of
+from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
+from proconsul.domain.enrolment.agent_ca import AGENTS
+from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
+from proconsul.federation.transport import locator
+from proconsul.gossip.core.serf.member import MemberStatus
+from proconsul.rpc import methods
+from proconsul.util.address import Address
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.cluster.router import Router
+    from proconsul.gossip.pool import GossipPool
+    from proconsul.server.context import ServerContext
+
+LOOKUP_S = 3.0
+_GONE = (MemberStatus.LEFT, MemberStatus.FAILED)
+
+
+def primary_gateways(context: ServerContext) -> tuple[Address, ...]:
+    """Returns the WAN addresses of the gateways that lead to this datacenter's servers, healthy or not."""
+    state = context.store.federation.get(context.datacenter).value
+    gateways = (state.mesh_gateways or ()) if state else ()
+    return locator.addresses(locator.exposed(gateways), wan=True)
+
+
+class Sites:
+    """Describes this datacenter, and asks the leaders of others."""
+
+    def __init__(self, context: ServerContext, lan: GossipPool, router: Router) -> None:
+        self._context, self._lan, self._router = context, lan, router
+
+    def local(self, node: str) -> Site:
+        """Describes this datacenter, and the nodes that have the lower-case name `node`."""
+        members = self._lan.members()
+        servers = [
+            (member.address, server.address)
+            for member in members
+            if member.status is MemberStatus.ALIVE and (server := server_of(member))
+        ]
+        holders = [
+            NameHolder(row.tags.get("id", ""), row.status not in _GONE, server_of(row) is not None)
+            for row in members
+            if row.name.lower() == node
+        ]
+        catalog = self._context.store.catalog
+        if not holders and (registered := catalog.node_row(node)) is not None:
+            # An external node has no gossip check, and counts as living.
+            checks = {row.check_id: row.status for row in catalog.node_checks(node).value}
+            holders = [NameHolder(registered.id, checks.get(SERF_CHECK_ID) != CRITICAL, False)]
+        agent = self._context.store.metadata.get(AGENTS, node).value
+        return Site(
+            self._context.datacenter,
+            self._gossip_keys(),
+            rpc_addresses=tuple(rpc for _, rpc in servers),
+            gossip_addresses=tuple(gossip for gossip, _ in servers),
+            holders=tuple(holders),
+            revoked_s=agent.since_s if agent and not agent.key_ids else 0,
+        )
+
+    async def look_up(self, datacenter: str, node: str = "") -> Site:
+        """Describes any datacenter. If it does not answer, returns what the primary knows about it."""
+        context = self._context
+        if datacenter == context.datacenter:
+            return self.local(node)
+        request = SiteRequest(
+            token=context.config.replication_token(), datacenter=datacenter, node=node
+        )
+        try:
+            async with asyncio.timeout(LOOKUP_S):
+                return await context.call(methods.ENROLMENT_SITE, request)
+        except (ProconsulError, TimeoutError) as error:
+            problem = str(error) or "timeout"
+        servers = self._router.servers(datacenter)
+        return Site(
+            datacenter,
+            self._gossip_keys(),
+            rpc_addresses=tuple(server.address for server in servers),
+            gossip_addresses=tuple(
+                (server.address[0], self._lan.local().address[1]) for server in servers
+            ),
+            holders=tuple(
+                NameHolder(row.id, False, True) for row in servers if row.node.lower() == node
+            ),
+            # Only a leader reports a federation state, and only a founder waits for further servers.
+            has_started=context.store.federation.get(datacenter).value is not None
+            or any(server.expect < 2 for server in servers),
+            problem=problem,
+        )
+
+    def _gossip_keys(self) -> tuple[str, ...]:
+        keyring = self._lan.keyring
+        return tuple(base64.b64encode(key).decode() for key in keyring.keys) if keyring else ()

@@ -1,0 +1,1 @@
+"""Which datacenter is the primary, and which ones belong to the federation."""

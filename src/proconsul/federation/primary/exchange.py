@@ -1,0 +1,148 @@
+"""Spreads the roles among all servers, and stores them in each datacenter's Raft.
+
+Roles are only ever pulled. No request carries them, so no client, token or gossip key can announce an epoch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from contextlib import suppress
+
+from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
+from proconsul.domain.base import encode
+from proconsul.domain.errors import DomainError, NoLeaderError
+from proconsul.domain.federation.promotion import RECONCILED, RolesRequest, RolesResponse
+from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.rpc import methods
+from proconsul.rpc.admission import decode_response
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Call, Method, RequestT, ResponseT
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.network import ServerNetwork
+from proconsul.server.replication.fingerprint import federation_fingerprint
+from proconsul.server.routes import ServerRoutes
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+RECHECK_S = 60.0
+
+
+class RoleExchange:
+    """One server's part. Give the member events of both pools to `hints`."""
+
+    def __init__(
+        self, context: ServerContext, network: ServerNetwork, routes: ServerRoutes
+    ) -> None:
+        self._context, self._network, self._routes = context, network, routes
+        self._identity, self._roles = context.config.identity, context.roles
+        self.hints = RoleHints(self.fetch)
+
+    async def call(
+        self, to: Destination, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
+        """Calls one particular server. Raises `ProconsulError`, or `TimeoutError` after `FETCH_S`."""
+        if (to.datacenter, to.node) == (self._identity.datacenter, self._identity.node_name):
+            return await self._context.call(method, request)
+        deadline = asyncio.get_running_loop().time() + FETCH_S
+        body = await self._routes.send(to, method.name, encode(request), deadline)
+        return await decode_response(method, body)
+
+    async def respond(self, request: RolesRequest, _call: Call) -> RolesResponse:
+        """`Federation.Roles`. Like the list of datacenters, it needs no token."""
+        for server in self._routes.servers(request.source_datacenter):
+            if server.node == request.source_node:
+                await self.fetch(server)
+        roles, own = self._roles.refresh(), federation_fingerprint(self._context.store)
+        return RolesResponse(
+            self._identity.primary_datacenter, roles, own.cluster_id, own.acls_created_ns
+        )
+
+    async def fetch(self, server: Destination, digest: str = "") -> None:
+        """Merges a server's roles, unless `digest` is that of ours. Raises as `call` does."""
+        is_local = server.datacenter == self._identity.datacenter
+        if not is_local and not self._routes.heard_from_leader():
+            raise NoLeaderError  # without our state, we do not know which datacenters were removed
+        if digest == self._digest():
+            return
+        theirs = await self.call(server, methods.FEDERATION_ROLES, RolesRequest())
+        ours, roles = self._roles.refresh(), theirs.roles
+        if not is_local:
+            if server.datacenter in ours.removed or not self._is_same_federation(theirs):
+                return
+            if ours.is_void(roles.latest):
+                log.error(
+                    "ignoring a promotion of a removed datacenter whose name was admitted again; stop its"
+                    " old servers and erase their data: datacenter=%s", roles.latest.primary,
+                )  # fmt: skip
+                return
+            if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
+                # A promotion also deposes a primary that it did not know of, because files were edited.
+                roles = roles.merged(Roles(primaries=(self._identity.primary_datacenter,)))
+        self._roles.learn(roles)
+
+    def _is_same_federation(self, theirs: RolesResponse) -> bool:
+        """Datacenters in one WAN pool may each be their own primary, and then share no data."""
+        primaries = {self._identity.primary_datacenter, *self._roles.current.primaries}
+        if primaries & {theirs.primary, *theirs.roles.primaries}:
+            return True
+        own = federation_fingerprint(self._context.store)
+        if own.acls_created_ns and theirs.acls_created_ns:
+            return own.acls_created_ns == theirs.acls_created_ns
+        return bool(own.cluster_id) and own.cluster_id == theirs.cluster_id
+
+    def _digest(self) -> str:
+        text = f"{self._identity.primary_datacenter} {ROLES.encode(self._roles.current)}"
+        return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+    async def advertise(self) -> None:
+        """Keeps this server's tag current, until it is cancelled."""
+        advertised, gossip = Roles(), self._network.gossip
+        while True:
+            if advertised == self._roles.current:
+                await self._roles.changed.wait(RECHECK_S)
+                continue
+            advertised = self._roles.current
+            for pool in filter(None, (gossip.lan, gossip.wan)):
+                await pool.set_tags({**pool.local().tags, ROLES_TAG: self._digest()})
+            is_party = (
+                self._identity.is_primary or self._identity.datacenter == advertised.latest.previous
+            )
+            if is_party and self._context.is_leader:
+                _ = self._context.spawn("roles-notification", self._notify_all())
+
+    async def _notify_all(self) -> None:
+        """Asks all servers to fetch our roles. Gossip does the same, but takes seconds."""
+        router = self._network.router
+        request = RolesRequest(self._identity.datacenter, self._identity.node_name)
+
+        async def notify(server: Destination) -> None:
+            with suppress(ProconsulError, TimeoutError):
+                await self.call(server, methods.FEDERATION_ROLES, request)
+
+        servers = (server for name in router.datacenters() for server in router.servers(name))
+        await run_concurrently("notify", (notify(s.destination) for s in servers if s.is_proconsul))
+
+    async def store(self) -> None:
+        """Commits what this leader has learned. Beside Consul, the roles stay in memory only."""
+        context, roles = self._context, self._roles.refresh()
+        if roles == Roles():
+            return
+        is_promoted = self._identity.is_primary and roles.history
+        try:
+            await context.update_record(ROLES, lambda stored: roles.merged(stored or Roles()))
+            if is_promoted:
+                await context.update_record(RECONCILED, lambda _: roles.latest)
+        except DomainError as error:
+            log.error("failed to store the roles of the datacenters: %s", error)
+
+    async def store_forever(self) -> None:
+        """Calls `store` after each change."""
+        while True:
+            before = self._roles.current
+            await self.store()
+            if before == self._roles.current:
+                await self._roles.changed.wait(RECHECK_S)

@@ -1,0 +1,110 @@
+"""Holds back writes to the data that the primary owns, while it hands its role over."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.promotion import HANDOVER, HANDOVER_S, Handover
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.table import Call, Endpoint, Routing
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+SHARED_WRITES = ("ACL.", "ConfigEntry.", "Intention.", "Invitation.", "ConnectCA.ConfigurationSet")
+"""Federation states are not among them, because each datacenter publishes its own again."""
+UNGUARDED = ("ACL.Login", "ACL.AuthMethodSet")
+"""They wait for an issuer, which must not delay a handover. A login calls `admit` afterwards."""
+
+
+class WriteFence:
+    """Counts the shared writes in flight on the leader, and admits none during a handover."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._in_flight: set[asyncio.Event] = set()
+        self._pause = asyncio.Lock()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Surrounds a short change of the leader's own, during which no shared write is in flight.
+
+        Raises `TimeoutError` if earlier writes last longer than `rpc_hold_timeout`.
+        """
+        async with self._pause:
+            async with asyncio.timeout(self._context.config.rpc_hold_s):
+                await self.drain()
+            yield
+
+    def handover(self) -> Handover | None:
+        """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
+        context = self._context
+        epoch, handover = (
+            context.roles.refresh().latest.epoch,
+            context.store.metadata.get(HANDOVER).value,
+        )
+        is_open = handover and not handover.error and handover.epoch > epoch
+        return handover if is_open and context.config.identity.is_primary else None
+
+    @asynccontextmanager
+    async def admit(self) -> AsyncIterator[None]:
+        """Surrounds a write. Check the datacenter's role inside, since it may change during the wait.
+
+        Raises `DomainError` if a handover lasts longer than `rpc_hold_timeout`.
+        """
+        context, clock = self._context, asyncio.get_running_loop().time
+        deadline = clock() + context.config.rpc_hold_s
+        while (handover := self.handover()) or self._pause.locked():
+            if not handover:
+                async with self._pause:
+                    if not self.handover():
+                        break
+                continue
+            if clock() >= deadline:
+                raise DomainError(
+                    f"nothing was written, because {handover.target} is being promoted to the primary "
+                    f"datacenter: try again, it takes at most {HANDOVER_S:g} s"
+                )
+            await next_change((context.store.metadata.get(HANDOVER).watch,), deadline - clock())
+        self._in_flight.add(ended := asyncio.Event())
+        try:
+            yield
+        finally:
+            self._in_flight.remove(ended)
+            ended.set()
+
+    async def drain(self) -> None:
+        """Returns once all writes that were admitted before the call are applied, or have failed."""
+        for ended in list(self._in_flight):
+            await ended.wait()
+        await self._context.barrier()  # a cancelled request may have left its command in the log
+
+    def guard(self, endpoint: Endpoint) -> Endpoint:
+        """Makes an endpoint obey the fence, if it writes shared data."""
+        method, handler = endpoint.method, endpoint.handler
+
+        async def guarded(request: Any, call: Call) -> Any:
+            async with self.admit():
+                if not self._has_moved(endpoint, request):
+                    return await handler(request, call)
+            return await self._context.call(method, request)
+
+        if (
+            not method.is_read
+            and method.name.startswith(SHARED_WRITES)
+            and method.name not in UNGUARDED
+        ):
+            endpoint.handler = guarded
+        return endpoint
+
+    def _has_moved(self, endpoint: Endpoint, request: Any) -> bool:
+        """Returns True if the request was routed here as to the primary, which this no longer is."""
+        if self._context.config.identity.is_primary:
+            return False
+        routed = endpoint.prepare(request) if endpoint.prepare else request
+        is_elsewhere = routed.datacenter not in ("", self._context.datacenter)
+        return is_elsewhere or endpoint.method.route is Routing.PRIMARY

@@ -1,0 +1,153 @@
+"""Saves the rows that replication from a new primary would destroy, before it begins.
+
+After a forced promotion, the former primary and any datacenter that copied from it may have changes that the
+new primary never saw. They are not merged, because a wrong merge of ACLs or intentions grants access.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Callable, Hashable, Sequence
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED, Conflict
+from proconsul.domain.federation.roles import Promotion
+from proconsul.domain.golang.json import to_json
+from proconsul.domain.mesh.intentions.entries import as_entries
+from proconsul.mesh.config_entries.replication import ConfigEntryReplica
+from proconsul.mesh.config_entries.transition import content, key_of
+from proconsul.mesh.intentions.replication import IntentionReplica
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.replicated import (
+    ReplicatedKind,
+    ReplicatedPolicies,
+    ReplicatedRoles,
+    ReplicatedTokens,
+)
+from proconsul.server.acl.replication import batches
+from proconsul.server.context import ServerContext
+from proconsul.state.intentions import Stored
+from proconsul.state.store import Store
+from proconsul.util.steps import Steps
+
+log = logging.getLogger("proconsul.federation")
+
+
+class _Comparison(NamedTuple):
+    """Our rows of one kind and the primary's. The defaults are those of config entries."""
+
+    kind: str
+    ours: Sequence[Any]
+    theirs: Sequence[Any]
+    key: Callable[[Any], Hashable] = key_of
+    version: Callable[[Any], object] = content
+    name: Callable[[Any], str] = lambda entry: f"{entry.kind}/{entry.name}"
+
+
+async def reconcile(context: ServerContext, token: str) -> None:
+    """Prepares a secondary to copy from the primary of the latest promotion, once.
+
+    Raises `ProconsulError` or `TimeoutError`. Nothing may be copied then.
+    """
+    roles = context.roles.current
+    known = context.store.metadata.get(RECONCILED).value or Promotion()
+    if known == roles.latest or context.roles.is_overridden:
+        return
+    if context.roles.configured == roles.latest.primary and context.has_consul_servers():
+        return  # it joined after the promotion, and cannot store records
+    await context.primary.expect_promoted()
+    if not roles.is_lossless_since(known):
+        await context.shared_writes.drain()
+        comparisons = await _read_both(context, token)
+        was_primary = context.datacenter in roles.primaries
+        if was_primary or any(comparison.ours for comparison in comparisons):
+            for comparison in comparisons:
+                steps = _conflicts(comparison, roles.latest, context.datacenter)
+                await _save(context, await run_steps(steps, internal=True))
+    await context.update_record(RECONCILED, lambda _: roles.latest)
+
+
+async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
+    store = context.store
+    await context.primary.check(token, "service")
+    _, listed = await ConfigEntryReplica(context).fetch(0, token)
+    found = [
+        _Comparison("config-entries", store.config_entries.replicated().whole(), listed.whole())
+    ]
+    if context.config.connect_enabled:
+        await context.primary.check(token, "intention")
+        _, theirs = await IntentionReplica(context).fetch(0, token)
+        ours, accessors = (
+            store.intentions.stored().value,
+            map(attrgetter, ("id", "hash", "summary")),
+        )
+        if store.intentions.is_migrated != theirs.is_migrated:  # another form is not a conflict
+            ours = Stored([], list(as_entries(*ours)))
+            theirs = theirs._replace(rows=[], entries=list(as_entries(theirs.rows, theirs.entries)))
+        found.append(_Comparison("intentions", ours.entries, theirs.entries))
+        found.append(_Comparison("intentions", ours.rows, theirs.rows, *accessors))
+    kinds: list[tuple[ReplicatedKind, Callable[[Any], str]]] = [
+        (ReplicatedPolicies(context), attrgetter("name")),
+        (ReplicatedRoles(context), attrgetter("name")),
+        (ReplicatedTokens(context), lambda row: f"{row.accessor_id} {row.description}".strip()),
+    ]
+    for kind, name in kinds if context.config.acl.enabled else ():
+        mine = await kind.mine()
+        if mine or kind.noun != "token":  # without token replication, no token is missing
+            _, rows = await kind.listed(0, token)
+            found.append(
+                _Comparison(f"acl-{kind.plural}", mine, rows, kind.key, kind.version, name)
+            )
+    return found
+
+
+def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Steps[list[Conflict]]:
+    copied_index = (
+        dict(promotion.replicated).get(rows.kind, 0) if promotion.previous == datacenter else 0
+    )
+    theirs, found = {rows.key(row): row for row in rows.theirs}, []
+    for row in rows.ours:
+        other = theirs.pop(rows.key(row), None)
+        if other is None or rows.version(other) != rows.version(row):
+            difference = "only-here" if other is None else "different"
+            superseded, text = row.modify_index <= copied_index, to_json(json_view(row)).decode()
+            found.append(
+                Conflict(promotion.epoch, rows.kind, rows.name(row), difference, superseded, text)
+            )
+        yield
+    # These may have been deleted here. A revoked token that comes back is as important as a lost one.
+    older = (row for row in theirs.values() if row.create_index <= promotion.index)
+    return found + [
+        Conflict(promotion.epoch, rows.kind, rows.name(row), "missing-here") for row in older
+    ]
+
+
+async def _save(context: ServerContext, conflicts: list[Conflict]) -> None:
+    for batch in batches(conflicts, lambda conflict: len(conflict.name) + len(conflict.row)):
+        await _put(context, list(batch), keep=True)
+    if conflicts:
+        log.warning(
+            "saved %d %s that differ from the new primary's: see `proconsul federation conflicts`",
+            len(conflicts), conflicts[0].kind,
+        )  # fmt: skip
+
+
+async def _put(context: ServerContext, batch: list[Conflict], *, keep: bool) -> None:
+    """A batch is stored under its digest, so a second attempt never overwrites the first."""
+    digest = hashlib.sha256(CONFLICTS.encode(batch).encode()).hexdigest()
+    await context.update_record(CONFLICTS, lambda _: batch if keep else None, digest)
+
+
+def saved(store: Store) -> list[Conflict]:
+    """Returns all conflicts of this datacenter, with their secrets."""
+    found = {conflict for batch in store.metadata.all(CONFLICTS).value for conflict in batch}
+    return sorted(found, key=attrgetter("epoch", "kind", "name"))
+
+
+async def discard(context: ServerContext) -> None:
+    """Deletes all conflicts of this datacenter."""
+    for batch in context.store.metadata.all(CONFLICTS).value:
+        await _put(context, batch, keep=False)

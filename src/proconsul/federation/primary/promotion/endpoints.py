@@ -1,0 +1,136 @@
+"""The RPCs behind `federation promote` and `federation conflicts`, which Consul does not have."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import promotion as p
+from proconsul.domain.federation.roles import Promotion
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.federation.primary.promotion import conflicts, handover
+from proconsul.federation.primary.promotion.plan import Planner
+from proconsul.raft.node import RaftNode
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError
+from proconsul.server.subsystem import Subsystem
+
+
+def primary_status(context: ServerContext) -> p.PrimaryStatus:
+    """Returns what this server knows. A handover that was given up is shown until the next one."""
+    epoch, last = context.roles.refresh().latest.epoch, context.store.metadata.get(p.HANDOVER).value
+    return p.PrimaryStatus(
+        context.config.identity.primary_datacenter,
+        epoch,
+        last if last and last.epoch > epoch else None,
+        len(conflicts.saved(context.store)),
+        context.roles.configured,
+    )
+
+
+class Promotions:
+    """The endpoints that leaders answer."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        raft: RaftNode,
+        planner: Planner,
+        catch_up: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._context, self._raft, self._planner, self._catch_up = context, raft, planner, catch_up
+        self._identity = context.config.identity
+
+    def to_decider(self, request: p.PromoteRequest) -> p.PromoteRequest:
+        """`prepare`: the primary decides on a planned promotion, and the target on a forced one."""
+        if not request.target:
+            raise RequestError("name the datacenter that is to become the primary")
+        return replace(
+            request,
+            datacenter=request.target if request.force else self._identity.primary_datacenter,
+        )
+
+    async def promote(self, request: p.PromoteRequest, call: Call) -> p.PromotionPlan:
+        context = self._context
+        self._require_management(call)
+        await context.consistent_read()
+        plan = await self._planner.plan(request)
+        if request.dry_run or plan.refusals or not plan.epoch:
+            return plan
+        if request.force:
+            promotion = Promotion(
+                plan.epoch, context.unix_ns(), plan.target, plan.primary,
+                forced=True, index=self._raft.applied_index, replicated=self._planner.replicated(),
+            )  # fmt: skip
+            await handover.commit(context, promotion)
+        else:
+            await handover.begin(context, plan)
+        return plan
+
+    async def catch_up(self, request: p.PromoteRequest, call: Call) -> int:
+        self._require_management(call)
+        if (acl := self._context.config.acl).enabled and not acl.token_replication:
+            raise RequestError("its leader does not copy tokens: set acl.enable_token_replication")
+        await self._catch_up()
+        if (primary := self._identity.primary_datacenter) != request.primary:
+            raise RequestError(f"it copies from {primary}: correct its primary_datacenter")
+        return self._raft.applied_index
+
+    async def status(self, _request: DCSpecificRequest, call: Call) -> p.PrimaryStatus:
+        call.authorizer.require("operator:read")
+        await self._context.consistent_read()
+        return primary_status(self._context)
+
+    async def list_conflicts(self, _request: DCSpecificRequest, call: Call) -> list[p.Conflict]:
+        self._require_management(call)
+        await self._context.consistent_read()
+        return conflicts.saved(self._context.store)
+
+    async def discard_conflicts(self, _request: DCSpecificRequest, call: Call) -> bool:
+        self._require_management(call)
+        await conflicts.discard(self._context)
+        return True
+
+    def _require_management(self, call: Call) -> None:
+        acl, here = self._context.config.acl, self._identity.datacenter
+        if not acl.enabled or (call.authorizer.operator_write() and call.authorizer.acl_write()):
+            return
+        reason = f'the token needs operator = "write" and acl = "write" in {here}'
+        if not acl.token_replication and not self._identity.is_primary:
+            reason += (
+                ", which has no copy of the tokens (acl.enable_token_replication). If the primary is lost, "
+                f"promote another datacenter, or {p.MANUAL_PROCEDURE}"
+            )
+        raise PermissionDeniedError(reason)
+
+
+def promotion(
+    context: ServerContext, promotions: Promotions, planner: Planner, exchange: RoleExchange
+) -> Subsystem:
+    """Returns the subsystem. It must be prepared first, so that a role is stored before it is used."""
+    context.primary.reconcile = partial(conflicts.reconcile, context)
+    return Subsystem(
+        [
+            Endpoint(methods.FEDERATION_ROLES, Cost.POINT, exchange.respond, needs_token=False),
+            Endpoint(methods.FEDERATION_INSPECT, Cost.ROWS, planner.facts),
+            Endpoint(
+                methods.FEDERATION_PROMOTE, Cost.WRITE, promotions.promote, promotions.to_decider
+            ),
+            Endpoint(methods.FEDERATION_CATCH_UP, Cost.WRITE, promotions.catch_up),
+            Endpoint(methods.FEDERATION_PRIMARY, Cost.ROWS, promotions.status),
+            Endpoint(methods.FEDERATION_CONFLICTS, Cost.ROWS, promotions.list_conflicts),
+            Endpoint(
+                methods.FEDERATION_DISCARD_CONFLICTS, Cost.WRITE, promotions.discard_conflicts
+            ),
+        ],
+        prepare=exchange.store,
+        leader_routines={"roles-storage": exchange.store_forever},
+        primary_routines={"handover": partial(handover.drive_forever, context)},
+        loops={"roles-tag": exchange.advertise, "role-hints": exchange.hints.run},
+    )

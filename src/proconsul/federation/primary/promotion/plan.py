@@ -1,0 +1,283 @@
+"""Inspects all servers of the federation, and decides whether a datacenter can be promoted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from msgspec.structs import replace
+
+from proconsul.cluster.role_hints import FETCH_S
+from proconsul.cluster.server_members import servers_of
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.enrolment.agent_ca import AGENT_CA
+from proconsul.domain.federation.promotion import (
+    MANUAL_PROCEDURE,
+    PromoteRequest,
+    PromotionPlan,
+    ServerFacts,
+)
+from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.rpc import methods
+from proconsul.rpc.caller import with_options
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Call, Method, RequestT, ResponseT
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
+from proconsul.server.replication.fingerprint import gather_in_order
+from proconsul.server.replication.permissions import require_read_all
+from proconsul.server.replication.replicator import TOKEN_RULES, Replicator, remedy_for
+from proconsul.server.routes import ServerRoutes
+from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.errors import ProconsulError, RemoteError
+
+NAMES_MAX = 8
+
+
+class Planner:
+    """Runs on the primary's leader, or on the target's for a forced promotion. `facts` runs everywhere."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        gossip: ServerGossip,
+        routes: ServerRoutes,
+        exchange: RoleExchange,
+        replicators: Mapping[str, Replicator],
+    ) -> None:
+        self._context, self._gossip, self._routes = context, gossip, routes
+        self._exchange, self._replicators = exchange, replicators
+        self._identity = context.config.identity
+
+    async def facts(self, request: PromoteRequest, call: Call) -> ServerFacts:
+        """`Federation.Inspect`."""
+        call.authorizer.require("operator:read")
+        config = self._context.config
+        will_copy = config.acl.enabled and request.target != self._identity.datacenter
+        statuses = (loop.status for loop in self._replicators.values() if loop.status.running)
+        agent_ca = self._context.store.metadata.get(AGENT_CA).value
+        return ServerFacts(
+            self._identity.primary_datacenter,
+            config.acl.enabled,
+            config.connect_enabled,
+            config.acl.token_replication,
+            await _token_problem(self._context, request.target) if will_copy else "",
+            tuple(consul_agents(self._gossip.lan.members())[:NAMES_MAX]),
+            self.replicated(),
+            next((status.last_error for status in statuses if status.last_error), ""),
+            can_store=not self._context.has_consul_servers(),
+            can_sign=bool(agent_ca and agent_ca.signers),
+        )
+
+    def replicated(self) -> tuple[tuple[str, int], ...]:
+        """Returns the primary's index up to which this leader has copied each kind."""
+        statuses = ((kind, loop.status) for kind, loop in self._replicators.items())
+        return tuple(
+            (kind, s.committed_index) for kind, s in statuses if s.running and s.last_success
+        )
+
+    async def plan(self, request: PromoteRequest) -> PromotionPlan:
+        """Returns what the promotion would do. It changes nothing, but learns of other promotions."""
+        members = (self._gossip.wan or self._gossip.lan).members()
+        removed = self._context.roles.refresh().removed
+        members = [
+            m
+            for m in members
+            if m.status is not MemberStatus.LEFT and m.tags.get("dc") not in removed
+        ]
+        alive = [
+            server.destination
+            for member, server in servers_of(members)
+            if member.status is MemberStatus.ALIVE and server.is_proconsul
+        ]
+        results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
+        responses = dict(zip(alive, results, strict=True))
+        latest, primary = self._context.roles.current.latest, self._identity.primary_datacenter
+        if primary == request.target and (latest.primary == primary or not request.force):
+            return PromotionPlan(primary, primary)
+        findings = dict(self._findings(request, members, responses))
+        if not any(member.tags.get("dc") == request.target for member in members):
+            findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
+        findings.update(self._availability(request, members, responses))
+        return PromotionPlan(
+            primary,
+            request.target,
+            latest.epoch + 1,
+            tuple(text for text, refuses in findings.items() if refuses),
+            tuple(text for text, refuses in findings.items() if not refuses),
+            tuple(self._may_be_missing(responses))
+            if request.force and primary != request.target
+            else (),
+        )
+
+    async def _inspect(self, to: Destination, request: PromoteRequest) -> ServerFacts | str | None:
+        """Returns a server's facts, the error with which it responded, or None if it did not."""
+        if to.datacenter == self._identity.datacenter:  # gossip gave us its WAN address
+            to = next((s for s in self._routes.servers(to.datacenter) if s.node == to.node), to)
+        elif self._routes.is_local_token(request.token):
+            request = replace(request, token="")
+        try:
+            await self._exchange.fetch(to)
+            return await self._exchange.call(to, methods.FEDERATION_INSPECT, request)
+        except RemoteError as error:
+            return str(error)
+        except (ProconsulError, TimeoutError):
+            return None
+
+    def _findings(
+        self,
+        request: PromoteRequest,
+        members: list[Member],
+        responses: Mapping[Destination, ServerFacts | str | None],
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields each finding about the software and settings, and whether it is a reason to refuse."""
+        target, primary = request.target, self._identity.primary_datacenter
+        consul = consul_agents(members)
+        for server, facts in responses.items():
+            name = f"{server.node}.{server.datacenter}"
+            is_party = server.datacenter == target or (
+                server.datacenter == primary and not request.force
+            )
+            if isinstance(facts, ServerFacts):
+                consul += facts.consul_agents
+                yield from (
+                    (f"{name} {text}", is_party) for text in self._problems(request, server, facts)
+                )
+            elif facts is not None:
+                is_old = "can't find" in facts
+                remedy = "upgrade it first" if is_old else "use a global token"
+                yield f"{name} cannot be inspected ({facts}): {remedy}", is_old or is_party
+        if consul:
+            names = ", ".join(sorted(set(consul))[:NAMES_MAX])
+            yield (
+                f"HashiCorp Consul cannot follow a promotion, and runs on {names}: {MANUAL_PROCEDURE}",
+                True,
+            )
+
+    def _availability(
+        self,
+        request: PromoteRequest,
+        members: list[Member],
+        responses: Mapping[Destination, ServerFacts | str | None],
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields the findings about servers and datacenters that are absent or not ready."""
+        target, primary = request.target, self._identity.primary_datacenter
+        responding = {server.datacenter for server, facts in responses.items() if facts is not None}
+        inspected = {
+            (to.datacenter, to.node) for to, facts in responses.items() if facts is not None
+        }
+        for _, meta in servers_of(members):
+            if meta.datacenter in responding and (meta.datacenter, meta.node) not in inspected:
+                yield f"{meta.name} does not respond, so its settings were not checked", False
+        known = {primary, *(member.tags.get("dc", "") for member in members)}
+        known |= {state.datacenter for state in self._context.store.federation.all().value}
+        for name in sorted(known - responding - {target} - self._context.roles.current.removed):
+            yield f"{name} does not respond. It will follow {target} when it is back", False
+        if target not in responding:
+            names = ", ".join(sorted(responding))
+            yield (
+                f"no server of {target!r} responds, or it was removed: choose one of {names}",
+                True,
+            )
+        if not request.force and not self._identity.is_primary:
+            yield f"{primary} was promoted meanwhile: check `federation status`", True
+        if request.force and primary != target:
+            if primary in responding:
+                yield (
+                    f"servers of {primary} still respond. Without -force, nothing would be lost",
+                    False,
+                )
+            if self._lacks_first_copy():
+                yield (
+                    f"{target} never copied the ACLs or the CA of {primary}: promote another datacenter",
+                    True,
+                )
+
+    def _lacks_first_copy(self) -> bool:
+        config, store = self._context.config, self._context.store
+        lacks_acls = config.acl.enabled and not store.acl.token_by_secret(ANONYMOUS_SECRET).value
+        return lacks_acls or (config.connect_enabled and not store.connect.active_root().value)
+
+    def _problems(
+        self, request: PromoteRequest, server: Destination, facts: ServerFacts
+    ) -> Iterator[str]:
+        config, primary, target = (
+            self._context.config,
+            self._identity.primary_datacenter,
+            request.target,
+        )
+        if facts.primary != primary and not request.force:
+            yield f"has {facts.primary} as its primary, not {primary}: correct its primary_datacenter"
+        if (facts.acls, facts.connect) != (config.acl.enabled, config.connect_enabled):
+            yield f"needs the acl.enabled and connect.enabled of the leader of {self._context.datacenter}"
+        if (
+            facts.acls
+            and not facts.token_replication
+            and server.datacenter in (primary, target)
+            and primary != target
+        ):
+            yield "would lose tokens: set acl.enable_token_replication = true there, and restart it"
+        if not facts.can_store and not facts.consul_agents:
+            yield "has a Raft peer that gossip does not know: start it, or use `operator raft remove-peer`"
+        if config.agent_ca and server.datacenter == target and not facts.can_sign:
+            yield "has no key of the agents' CA: check `proconsul tls ca status`, or promote another one"
+        if facts.token_problem:
+            yield (
+                f"could not copy from {target} ({facts.token_problem}): set acl.tokens.replication there to "
+                f"a global token with {TOKEN_RULES} in all datacenters, and run `proconsul reload`"
+            )
+        if (problem := facts.replication_problem) and not request.force:
+            yield f"is not in sync ({problem}): {remedy_for(problem)}"
+
+    def _may_be_missing(
+        self, responses: Mapping[Destination, ServerFacts | str | None]
+    ) -> Iterator[str]:
+        for kind, loop in sorted(self._replicators.items()):
+            status = loop.status
+            if not status.last_success:
+                yield f"{kind}: unknown, since this leader has never completed a comparison with the primary"
+                continue
+            time = datetime.fromtimestamp(status.last_success, UTC)
+            text = f"{kind}: changes after {time:%Y-%m-%d %H:%M:%S} UTC (index {status.committed_index})"
+            ahead = sorted(
+                server.datacenter
+                for server, facts in responses.items()
+                if isinstance(facts, ServerFacts)
+                and dict(facts.replicated).get(kind, 0) > status.committed_index
+            )
+            yield f"{text}; a later index was copied by {', '.join(ahead)}" if ahead else text
+
+
+def consul_agents(members: Iterable[Member]) -> list[str]:
+    """Returns `node.datacenter` for the members that run Consul. Failed ones count, as they may return."""
+    return [
+        member.name.removesuffix(suffix := f".{member.tags.get('dc', '')}") + suffix
+        for member in members
+        if "proconsul" not in member.tags and member.status is not MemberStatus.LEFT
+    ]
+
+
+async def _token_problem(context: ServerContext, target: str) -> str:
+    """Tries the replication token in the target, since its policies may be for one datacenter only."""
+    if not (token := context.config.replication_token()):
+        return "it has no replication token"
+
+    async def read(method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+        return await context.call(method, with_options(request, datacenter=target))
+
+    needed = [ACLAuthorizationRequest(resource, "", "write") for resource in ("acl", "operator")]
+    calls: list[Any] = [
+        read(methods.ACL_AUTHORIZE, RemoteACLAuthorizationRequest(token=token, requests=needed)),
+        require_read_all(read, target, token, "service"),
+        require_read_all(read, target, token, "intention"),
+    ]
+    try:
+        async with asyncio.timeout(FETCH_S - 1):
+            granted = (await gather_in_order(*calls))[0]
+    except (ProconsulError, TimeoutError) as error:
+        return str(error) or "deadline exceeded"
+    return ", ".join(f"its token lacks {row.resource}:write" for row in granted if not row.allow)

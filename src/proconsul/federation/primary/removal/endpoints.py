@@ -1,0 +1,178 @@
+"""`Federation.Remove`, which Consul does not have. The primary's leader answers it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from proconsul.cluster.server_members import servers_of
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.enrolment.invitations import OPEN
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
+from proconsul.domain.federation.removal import Removal, RemovalRequest
+from proconsul.domain.federation.roles import ROLES
+from proconsul.enrolment.invitations import invitations_to, summarize
+from proconsul.enrolment.tokens import machine_tokens
+from proconsul.federation.primary.removal.enforcement import purge, purge_forever
+from proconsul.federation.primary.removal.exposures import exposures
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.federation.primary.exchange import RoleExchange
+    from proconsul.server.context import ServerContext
+    from proconsul.server.gossip import ServerGossip
+
+log = logging.getLogger("proconsul.federation")
+
+NAMES_MAX = 10
+
+
+class _Removals:
+    def __init__(
+        self, context: ServerContext, gossip: ServerGossip, exchange: RoleExchange
+    ) -> None:
+        self._context, self._gossip, self._exchange = context, gossip, exchange
+
+    async def remove(self, request: RemovalRequest, call: Call) -> Removal:
+        context, authorizer, target = self._context, call.authorizer, request.target
+        if context.config.acl.enabled and not (
+            authorizer.operator_write() and authorizer.acl_write()
+        ):
+            raise PermissionDeniedError(
+                'it needs a global token with operator = "write" and acl = "write"'
+            )
+        await context.consistent_read()
+        plan = self._plan_undo(target) if request.undo else await self._plan(request)
+        if plan.refusal or request.dry_run:
+            return plan
+        await purge(context, target)  # an undo must not bring back what an interrupted removal left
+        await self._commit(target, removed=not request.undo)
+        await purge(context, target)
+        notification = RolesRequest(context.datacenter, context.config.identity.node_name)
+        responses = await self._ask_others(target, methods.FEDERATION_ROLES, notification)
+        confirmed = (
+            name for name, got in responses.items() if (target in got.roles.removed) != request.undo
+        )
+        return replace(plan, unconfirmed=self._all_except(target, confirmed))
+
+    async def _plan(self, request: RemovalRequest) -> Removal:
+        context, target = self._context, request.target
+        if target == context.datacenter:
+            return Removal(
+                f"{target} is the primary: first make another datacenter the primary with"
+                " `proconsul federation promote`"
+            )
+        tokens, invitations = await machine_tokens(context, target), invitations_to(context, target)
+        roles, known = context.roles.refresh(), self._datacenters()
+        if not (tokens or invitations or target in {*known, *roles.removals, *roles.primaries}):
+            return Removal(
+                f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}"
+            )
+        inspection = PromoteRequest(token=request.token, target=context.datacenter)
+        if (row := context.store.acl.token_by_secret(request.token).value) and row.local:
+            return Removal("a local token is not valid in other datacenters: use a global one")
+        facts = await self._ask_others(target, methods.FEDERATION_INSPECT, inspection)
+        servers = self._servers()
+        consul = {name for name, server in servers.items() if not server.is_proconsul}
+        if consul := consul.union(*(found.consul_agents for found in facts.values())):
+            return Removal(
+                f"HashiCorp Consul cannot follow a removal, and runs on {_listed(consul)}. Replace it, or"
+                f" stop the servers of {target}, run `proconsul force-leave -prune NODE.{target}` for"
+                " each of them, and delete their tokens"
+            )
+        state = context.store.federation.get(target).value
+        return Removal(
+            servers=tuple(name for name, server in servers.items() if server.datacenter == target),
+            gateways=len(state.mesh_gateways or ()) if state else 0,
+            tokens=tuple(row.token.accessor_id for row in tokens),
+            invitations=sum(summarize(context, row).status == OPEN for row in invitations),
+            unconfirmed=self._all_except(target, facts),
+            exposures=tuple(exposures(context)),
+        )
+
+    def _plan_undo(self, target: str) -> Removal:
+        roles = self._context.roles.refresh()
+        if target not in roles.removals:
+            return Removal(
+                f"{target[:64]!r} was not removed. Removed datacenters: {_listed(roles.removed)}"
+            )
+        if self._context.config.agent_ca:
+            return Removal(
+                f"the tokens and the signer of {target} are revoked: admit it with"
+                f" `proconsul federation invite {target}`"
+            )
+        return Removal()
+
+    async def _commit(self, target: str, *, removed: bool) -> None:
+        context = self._context
+        async with context.shared_writes.admit():
+            if not context.config.identity.is_primary:
+                raise DomainError("nothing was changed, because the primary has moved: try again")
+            await context.update_record(
+                ROLES, lambda _: context.roles.refresh().with_removal(target, removed=removed)
+            )
+        log.warning(
+            "an operator %s the datacenter %s", "removed" if removed else "admitted", target
+        )
+
+    def _servers(self) -> dict[str, ServerMeta]:
+        """Returns the servers that have not left, by WAN name. Our own have their LAN addresses."""
+        pools = filter(None, (self._gossip.wan, self._gossip.lan))
+        return {
+            f"{server.node}.{server.datacenter}": server
+            for pool in pools
+            for member, server in servers_of(pool.members())
+            if member.status is not MemberStatus.LEFT
+        }
+
+    def _datacenters(self) -> set[str]:
+        states = {state.datacenter for state in self._context.store.federation.all().value}
+        return states | {server.datacenter for server in self._servers().values()}
+
+    def _all_except(self, target: str, confirmed: Iterable[str]) -> tuple[str, ...]:
+        servers = self._servers()
+        remaining = {name for name, server in servers.items() if server.datacenter != target}
+        unseen = self._datacenters() - {server.datacenter for server in servers.values()}
+        return tuple(sorted((remaining | unseen) - {target, *confirmed}))
+
+    async def _ask_others(
+        self, target: str, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> dict[str, ResponseT]:
+        """Returns the responses of the servers outside of `target`, without those that failed."""
+        responses: dict[str, ResponseT] = {}
+
+        async def ask(name: str, server: ServerMeta) -> None:
+            try:
+                responses[name] = await self._exchange.call(server.destination, method, request)
+            except (ProconsulError, TimeoutError) as error:
+                log.warning("%s failed during a removal: server=%s error=%s", method, name, error)
+
+        servers = self._servers().items()
+        await run_concurrently(
+            "removal",
+            (ask(name, s) for name, s in servers if s.is_proconsul and s.datacenter != target),
+        )
+        return responses
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(sorted(names)[:NAMES_MAX]) or "none"
+
+
+def removal(context: ServerContext, gossip: ServerGossip, exchange: RoleExchange) -> Subsystem:
+    """Returns the subsystem. The server itself runs `keep_out`, which needs its port."""
+    remove = _Removals(context, gossip, exchange).remove
+    return Subsystem(
+        [Endpoint(methods.FEDERATION_REMOVE, Cost.WRITE, remove)],
+        primary_routines={"removal": partial(purge_forever, context)},
+    )

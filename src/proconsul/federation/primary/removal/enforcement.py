@@ -1,0 +1,80 @@
+"""Carries out the removals that the roles of the datacenters list (`domain.federation.roles`).
+
+A removal is one write to that record. Everything here follows from it and may be repeated, so a restarted
+server, a new leader, a new primary and a datacenter that was cut off all reach the same result.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from proconsul.domain.federation.states import (
+    FEDERATION_DELETE,
+    FederationState,
+    FederationStateRequest,
+)
+from proconsul.domain.log.messages import MessageType
+from proconsul.enrolment.invitations import revoke_datacenter
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+    from proconsul.server.network import ServerNetwork
+    from proconsul.server.port import ServerPort
+
+log = logging.getLogger("proconsul.federation")
+
+RECHECK_S, RETRY_S = 600.0, 2.0
+
+
+async def keep_out(context: ServerContext, network: ServerNetwork, port: ServerPort) -> None:
+    """Refuses the certificates and the WAN members of removed datacenters. Runs on every server."""
+    applied = frozenset[str]()
+    while True:
+        removed = context.roles.current.removed - {context.datacenter}
+        if removed == applied:
+            await context.roles.changed.wait(RECHECK_S)
+            continue
+        log.info("datacenters that are removed from the federation: %s", sorted(removed))
+        port.refuse(removed)
+        if network.gossip.wan is not None:
+            await network.gossip.wan.exclude(tuple(f".{name}" for name in removed))
+        for name in removed - applied:
+            network.connections.disconnect(name)
+            if network.federation is not None and network.federation.transport is not None:
+                network.federation.transport.retire(name)
+        applied = removed
+
+
+async def purge(context: ServerContext, datacenter: str) -> None:
+    """Deletes the tokens, invitations and gateways of a datacenter, if it is removed and we are the primary.
+
+    Replication deletes the copies. Raises `ProconsulError`.
+    """
+    async with context.shared_writes.admit():
+        await context.barrier()  # it may have published its gateways just before the removal
+        is_removed = datacenter in context.roles.refresh().removed - {context.datacenter}
+        if not is_removed or not context.config.identity.is_primary:
+            return
+        await revoke_datacenter(context, datacenter)
+        if context.store.federation.get(datacenter).value is not None:
+            state = FederationState(datacenter=datacenter)
+            request = FederationStateRequest(
+                datacenter=context.datacenter, op=FEDERATION_DELETE, state=state
+            )
+            await context.apply(MessageType.FEDERATION_STATE, request)
+
+
+async def purge_forever(context: ServerContext) -> None:
+    """Finishes removals that were interrupted, or undone by a restore. Runs on the primary's leader."""
+    while True:
+        removed, pause_s = context.roles.refresh().removed, RECHECK_S
+        try:
+            for datacenter in sorted(removed):
+                await purge(context, datacenter)
+        except ProconsulError as error:
+            log.warning("failed to delete the data of a removed datacenter, will retry: %s", error)
+            pause_s = RETRY_S
+        if removed == context.roles.current.removed:
+            await context.roles.changed.wait(pause_s)

@@ -1,0 +1,1 @@
+"""Publishes and replicates the list of each datacenter's mesh gateways."""

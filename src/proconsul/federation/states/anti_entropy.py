@@ -1,0 +1,164 @@
+"""Publishes this datacenter's gateways, and deletes the states of datacenters that no longer exist.
+
+Each datacenter's leader compares the mesh gateways in its catalog with its replicated federation state,
+and writes differences to the primary. The primary's leader deletes the states of datacenters that left
+the WAN pool. Follows `agent/consul/leader_federation_state_ae.go`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from itertools import accumulate
+
+from proconsul.cluster.rate import Backoff
+from proconsul.domain.base import encode
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.states import (
+    FEDERATION_DELETE,
+    FEDERATION_UPSERT,
+    FederationState,
+    FederationStateRequest,
+    raw_time,
+)
+from proconsul.federation.states.ports import FederationServer
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
+from proconsul.server.replication.replicator import token_hint
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation_state_anti_entropy")
+
+RESEND_S = 60.0
+"""If a state that we wrote has not come back by replication after this time, it is written again."""
+
+WAIT_S = 300.0
+
+
+def sort_gateways(nodes: Sequence[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Returns the nodes sorted and without duplicates, so that a different order is not a change."""
+    unique = {(node.node.node, node.service.id): node for node in nodes}
+    return [unique[key] for key in sorted(unique)]
+
+
+def are_same(gateways: Sequence[CheckServiceNode], others: Sequence[CheckServiceNode]) -> bool:
+    """Returns True if other datacenters would use both lists in the same way."""
+    gateways, others = sort_gateways(gateways), sort_gateways(others)
+    return len(gateways) == len(others) and all(
+        _used(a) == _used(b) for a, b in zip(gateways, others, strict=True)
+    )
+
+
+def _used(gateway: CheckServiceNode) -> object:
+    """Returns the fields of a gateway that other datacenters use, without Raft indexes."""
+    node, service = gateway.node, gateway.service
+    return (
+        (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),
+        (service.id, service.service, service.address, service.port),
+        (service.tagged_addresses or {}, service.meta or {}),
+        {check.check_id: check.status for check in gateway.checks or ()},
+    )
+
+
+def _check_size(gateways: list[CheckServiceNode]) -> None:
+    """Raises `DomainError` as soon as the gateways are too large for a request.
+
+    Each gateway repeats the checks of its node, so that all of them together may have gigabytes.
+    """
+    rows = (row for each in gateways for row in (each.node, each.service, *(each.checks or ())))
+    if any(size > LARGE_REQUEST_BYTES_MAX for size in accumulate(len(encode(row)) for row in rows)):
+        raise DomainError(
+            f"the mesh gateways and their checks have more than {LARGE_REQUEST_BYTES_MAX} bytes: "
+            "remove checks from their nodes"
+        )
+
+
+class FederationStateAntiEntropy:
+    """The loop that publishes gateways on every datacenter's leader. `unix_ns` gives `UpdatedAt`."""
+
+    def __init__(self, server: FederationServer, unix_ns: Callable[[], int]) -> None:
+        self._server, self._unix_ns = server, unix_ns
+
+    async def run(self) -> None:
+        """Publishes changes until it is cancelled."""
+        backoff = Backoff(self._server.primary_appeared)
+        sent: list[CheckServiceNode] | None = None
+        sent_at = 0.0
+        complained = ""
+        clock = asyncio.get_running_loop().time
+        while True:
+            published = self._published()
+            gateways = sort_gateways(self._server.local_gateways())
+            settled = published is not None and are_same(gateways, published.mesh_gateways or ())
+            if settled:
+                sent = None  # If a restore in the primary takes it back, it is sent without delay.
+            is_recent = sent is not None and clock() - sent_at < RESEND_S
+            if settled or (is_recent and are_same(gateways, sent or ())):
+                backoff.reset()
+                await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
+                continue
+            try:
+                await self._publish(gateways)
+            except (ProconsulError, TimeoutError) as error:
+                if str(error) != complained:
+                    complained = str(error)
+                    log.error(
+                        "error performing anti-entropy sync of federation state: %s%s",
+                        error,
+                        token_hint(complained),
+                    )
+                await backoff.wait()
+            else:
+                log.info("federation state anti-entropy synced: %d gateways", len(gateways))
+                sent, sent_at, complained = gateways, clock(), ""
+
+    def _published(self) -> FederationState | None:
+        own = self._server.datacenter
+        return next((s for s in self._server.states() if s.datacenter == own), None)
+
+    def _view(self) -> object:
+        """Returns a value that changes with the gateways. Comparing it is cheap, since rows are shared."""
+        published = self._published()
+        return list(self._server.local_gateways()), published and published.modify_index
+
+    async def _publish(self, gateways: list[CheckServiceNode]) -> None:
+        _check_size(gateways)
+        server = self._server
+        state = FederationState(
+            datacenter=server.datacenter,
+            mesh_gateways=gateways,
+            raw_updated_at=raw_time(self._unix_ns()),
+        )
+        request = FederationStateRequest(
+            datacenter=server.primary_datacenter, op=FEDERATION_UPSERT, state=state
+        )
+        if server.datacenter == server.primary_datacenter:
+            await server.apply_locally(request)
+        else:
+            await server.apply_in_primary(request)
+
+
+async def prune_forever(server: FederationServer, interval_s: float) -> None:
+    """Deletes states of datacenters that the WAN pool does not know. Runs on the primary's leader."""
+    while True:
+        await asyncio.sleep(interval_s)
+        await prune(server)
+
+
+async def prune(server: FederationServer) -> list[str]:
+    """Does so once and returns the datacenters' names. Failures are logged and repeated next time."""
+    gone = [s for s in server.states() if not server.knows_datacenter(s.datacenter)]
+    for state in gone:
+        log.info("pruning stale federation state: datacenter=%s", state.datacenter)
+        try:
+            await server.apply_locally(
+                FederationStateRequest(
+                    datacenter=server.datacenter,
+                    op=FEDERATION_DELETE,
+                    state=FederationState(datacenter=state.datacenter),
+                )
+            )
+        except ProconsulError as error:
+            log.error("error pruning stale federation states: %s", error)
+    return [state.datacenter for state in gone]

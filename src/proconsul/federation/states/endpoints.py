@@ -1,0 +1,111 @@
+"""`FederationState.*` (agent/consul/federation_state_endpoint.go)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.acl.filtering import AclFilter
+from proconsul.domain import options as o
+from proconsul.domain.base import is_nil
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.bounds import long_name
+from proconsul.domain.federation import states as f
+from proconsul.domain.log.messages import MessageType
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, prune_forever
+from proconsul.federation.status.port import FederationPort
+from proconsul.reads.query_cache import ScanResult
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, Scanner, read, refuse
+from proconsul.server.subsystem import Subsystem, Work
+from proconsul.util.steps import Steps
+
+
+class FederationStateEndpoints:
+    """The lists of gateways of all datacenters."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._scanner = Scanner(context)
+
+    async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
+        call.authorizer.require("operator:write")
+        state = request.state
+        if state is None or not state.datacenter:
+            raise RequestError("invalid request: missing federation state datacenter")
+        if request.op == f.FEDERATION_UPSERT:
+            refuse(long_name(Datacenter=state.datacenter))
+            if state.datacenter in self._context.roles.current.removed:
+                raise RequestError(f"{state.datacenter} was removed from the federation")
+            if is_nil(state.raw_updated_at) or state.raw_updated_at == f.ZERO_TIME:
+                state = replace(state, raw_updated_at=f.raw_time(self._context.unix_ns()))
+                request = replace(request, state=state)
+            _ = state.updated_at_ns  # raises if servers could not read it from the log
+        elif request.op != f.FEDERATION_DELETE:
+            raise RequestError(f"Invalid federation state operation: {request.op}")
+        result = await self._context.apply(MessageType.FEDERATION_STATE, request)
+        return result if isinstance(result, bool) else False
+
+    async def get(self, request: f.FederationStateQuery, call: Call) -> f.FederationStateResponse:
+        call.authorizer.require("operator:read")
+        return await read(
+            self._context,
+            request,
+            lambda: self._context.store.federation.get(request.datacenter),
+            lambda row: {"state": row},
+            f.FederationStateResponse,
+            until_changed=True,
+        )
+
+    async def list(self, request: o.DCSpecificRequest, call: Call) -> f.IndexedFederationStates:
+        call.authorizer.require("operator:read")
+        return await read(
+            self._context,
+            request,
+            self._context.store.federation.all,
+            lambda rows: {"states": rows},
+            f.IndexedFederationStates,
+        )
+
+    async def list_mesh_gateways(
+        self, request: o.DCSpecificRequest, call: Call
+    ) -> c.DatacenterIndexedCheckServiceNodes:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, states, watch = self._context.store.federation.all()
+            found = {}
+            for state in states:
+                rows = yield from acl.instances(state.mesh_gateways or [])
+                if rows:
+                    found[state.datacenter] = rows
+            return acl.result(index, {"datacenter_nodes": found}, watch)
+
+        return await self._scanner.scan(
+            "ListMeshGateways", request, call, query, c.DatacenterIndexedCheckServiceNodes
+        )
+
+
+def federation_states(context: ServerContext, port: FederationPort) -> Subsystem:
+    """All of `FederationState`. The leader publishes its datacenter's gateways."""
+    states, config = FederationStateEndpoints(context), context.config
+    leader_routines: dict[str, Work] = {}
+    primary_routines: dict[str, Work] = {}
+    if config.federation_anti_entropy:
+        publishing = FederationStateAntiEntropy(port, context.unix_ns)
+        leader_routines["federation-state-anti-entropy"] = publishing.run
+        primary_routines["federation-state-pruning"] = lambda: prune_forever(
+            port, config.federation_prune_s
+        )
+    endpoints = [
+        Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, states.apply),
+        Endpoint(methods.FEDERATION_STATE_GET, Cost.POINT, states.get),
+        Endpoint(methods.FEDERATION_STATE_LIST, Cost.ROWS, states.list),
+        Endpoint(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, Cost.ROWS, states.list_mesh_gateways),
+    ]
+    return Subsystem(
+        endpoints,
+        leader_routines=leader_routines,
+        primary_routines=primary_routines,
+        secondary_routines={"federation-state-replication": port.replicator.run},
+        replicators={"federation-states": port.replicator},
+    )

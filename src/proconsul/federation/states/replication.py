@@ -1,0 +1,149 @@
+"""Copies federation states from the primary into a secondary's Raft.
+
+The secondary's leader reads them with a blocking query, compares their modify indexes, and commits what
+differs, including deletions (`agent/consul/federation_state_replication.go`). `replicator` has the loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec import Struct
+
+from proconsul.domain.federation.states import (
+    FEDERATION_DELETE,
+    FEDERATION_UPSERT,
+    FederationState,
+    FederationStateRequest,
+)
+from proconsul.server.replication.replicator import (
+    ForeignPrimaryError,
+    RateLimits,
+    ReplicationSource,
+    Replicator,
+    RoundProgress,
+)
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.federation.states.ports import FederationServer
+    from proconsul.federation.transport.locator import GatewayLocator
+    from proconsul.telemetry.metrics import Metrics
+
+
+class Diff(Struct, frozen=True):
+    """The commits that make our copy equal to the primary's."""
+
+    deletions: list[FederationState]
+    updates: list[FederationState]
+
+
+def diff(
+    local: Sequence[FederationState], remote: Sequence[FederationState], last_index: int
+) -> Diff:
+    """Compares our copy with the primary's. `last_index` is the primary's index that we have seen."""
+    ours = {state.datacenter: state for state in local}
+    theirs = {state.datacenter: state for state in remote}
+    updates = [
+        theirs[name]
+        for name in sorted(theirs)
+        if name not in ours or _differs(ours[name], theirs[name], last_index)
+    ]
+    return Diff([ours[name] for name in sorted(ours.keys() - theirs.keys())], updates)
+
+
+def _differs(ours: FederationState, theirs: FederationState, last_index: int) -> bool:
+    """Returns True if the primary's state must be committed.
+
+    A new leader starts at index 0 and must not write equal states again, because each write wakes all
+    gateways. After a restore in the primary, a state may differ although its index is the same.
+    """
+    if ours.primary_modify_index != theirs.modify_index:
+        return True
+    return theirs.modify_index > last_index and not ours.compared_with(theirs)
+
+
+class FederationStates:
+    """The `Replica` for federation states. It reports the outcome of each fetch to the locator."""
+
+    def __init__(self, server: FederationServer, locator: GatewayLocator | None) -> None:
+        self._server, self._locator = server, locator
+
+    async def fetch(self, min_index: int, _token: str) -> tuple[int, Sequence[FederationState]]:
+        """Makes a blocking `FederationState.List` call to the primary. Returns its index and states."""
+        try:
+            remote = await self._server.fetch_from_primary(min_index)
+        except (ProconsulError, TimeoutError):
+            if self._locator is not None:
+                self._locator.replication_failed()
+            raise
+        if self._locator is not None:
+            self._locator.replication_succeeded()
+        return remote.index, remote.states or ()
+
+    async def commit(
+        self, rows: Sequence[FederationState], last_index: int, progress: RoundProgress
+    ) -> None:
+        """Commits new and changed states, then deletions.
+
+        Only deletions need the known primary. Each datacenter reports its own gateways, and without
+        these routes we could not reach a primary that is being restored.
+        """
+        todo = diff(self._server.states(), rows, last_index)
+        progress.begin(len(todo.deletions) + len(todo.updates))
+        for state in todo.updates:
+            replica = msgspec.structs.replace(state, primary_modify_index=state.modify_index)
+            await progress.apply(partial(self._apply, FEDERATION_UPSERT, replica))
+        if todo.deletions:
+            await self._delete(todo.deletions, progress)
+
+    async def _delete(self, missing: Sequence[FederationState], progress: RoundProgress) -> None:
+        try:
+            kept = await self._server.confirmed_datacenters()
+        except ForeignPrimaryError:
+            await self._publish_own(missing)  # noqa: ASYNC120 - if this is cancelled, the error does not matter
+            raise
+        gone = [state for state in missing if state.datacenter not in kept]
+        progress.begin(len(gone))
+        for state in gone:
+            await progress.apply(partial(self._apply, FEDERATION_DELETE, state))
+            progress.log_deleted([state.datacenter])
+
+    async def _publish_own(self, missing: Sequence[FederationState]) -> None:
+        """Gives a new primary its route to us. Anti-entropy does not, because our copy looks current."""
+        server = self._server
+        for state in missing:
+            if state.datacenter == server.datacenter:
+                own = msgspec.structs.replace(state, primary_modify_index=0)
+                await server.apply_in_primary(
+                    FederationStateRequest(
+                        datacenter=server.primary_datacenter, op=FEDERATION_UPSERT, state=own
+                    )
+                )
+
+    async def _apply(self, operation: str, state: FederationState) -> None:
+        await self._server.apply_locally(
+            FederationStateRequest(datacenter=self._server.datacenter, op=operation, state=state)
+        )
+
+
+def federation_state_replicator(
+    server: FederationServer,
+    locator: GatewayLocator | None,
+    metrics: Metrics,
+    wall: Callable[[], float],
+    limits: RateLimits | None = None,
+) -> Replicator:
+    """Creates the replicator that runs on a secondary's leader."""
+    return Replicator(
+        "federation_state",
+        FederationStates(server, locator),
+        ReplicationSource(server.replication_token, server.primary_appeared),
+        metrics,
+        wall,
+        limits,
+        "consul.federation.replication",
+    )

@@ -1,0 +1,1 @@
+"""Probes the routes to other datacenters, and explains what fails."""

@@ -1,0 +1,319 @@
+"""Explains why one step towards another datacenter failed, and what to do about it.
+
+`failure_of` looks at a single error. If a connection ends before ServerHello behind a gateway, the error
+alone does not show the cause. `federation.status.collector` then makes further probes.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from enum import Enum
+from typing import Any
+
+from msgspec import Struct, field
+
+from proconsul.domain.errors import ACL_NOT_FOUND, NO_LEADER, PERMISSION_DENIED
+from proconsul.net.tcp import ConnectError
+from proconsul.net.tls_errors import (
+    TlsAlpnError,
+    TlsClientCertificateError,
+    TlsEofError,
+    TlsError,
+    TlsExpiredError,
+    TlsNameError,
+    TlsTimeoutError,
+    TlsUnknownAuthorityError,
+)
+from proconsul.rpc.dialer import DialStage, HopError
+from proconsul.rpc.errors import DeadlineError
+from proconsul.server.replication.replicator import TOKEN_RULES
+from proconsul.util.errors import RemoteError
+
+
+class Cause(Enum):
+    """What is wrong, as far as we know. The values are part of the JSON output."""
+
+    UNKNOWN_DATACENTER = "unknown-datacenter"
+    NO_GATEWAY = "no-gateway"
+    UNRESOLVED = "name-not-resolved"
+    GATEWAY_REFUSED = "gateway-refused"
+    GATEWAY_SILENT = "gateway-silent"
+    GATEWAY_ROUTES_NOTHING = "gateway-routes-nothing"
+    GATEWAY_LACKS_ROUTE = "gateway-lacks-route"
+    REMOTE_GATEWAY_UNREACHABLE = "remote-gateway-unreachable"
+    REMOTE_SERVERS_UNREACHABLE = "remote-servers-unreachable"
+    BEYOND_GATEWAY = "beyond-gateway"
+    SERVER_DOWN = "server-down"
+    SERVER_UNREACHABLE = "server-unreachable"
+    MISSING_NAME = "certificate-lacks-name"
+    UNKNOWN_AUTHORITY = "certificate-of-unknown-authority"
+    OUR_AUTHORITY_UNKNOWN = "our-certificate-of-unknown-authority"
+    EXPIRED = "certificate-expired"
+    NOT_YET_VALID = "certificate-not-yet-valid"
+    OUR_CERTIFICATE_EXPIRED = "our-certificate-expired"
+    OUR_CERTIFICATE_REFUSED = "our-certificate-refused"
+    NO_COMMON_PROTOCOL = "no-common-protocol"
+    NOT_TLS = "not-tls"
+    ACL = "acl"
+    NO_LEADER = "no-leader"
+    RPC = "rpc"
+    GATEWAY_AGENT_DOWN = "gateway-agent-down"
+    GATEWAY_TOKEN = "gateway-token"
+    SERVERS_NOT_EXPOSED = "servers-not-exposed"
+    UNREACHABLE_FROM_OUTSIDE = "unreachable-from-outside"
+    NO_RETURN_ROUTE = "no-return-route"
+    GOSSIP_KEY = "gossip-key"
+    CLOCK_SKEW = "clock-skew"
+
+
+class Suspect(Enum):
+    """A fault that may be behind a cause. The values are part of the JSON output."""
+
+    WAN_ADDRESS = "wrong-wan-address"
+    FIREWALL = "firewall"
+    GATEWAY_DOWN = "gateway-down"
+    SERVERS_DOWN = "servers-down"
+    OLD_ROUTES = "old-routes"
+
+
+_PARTS = {
+    Cause.NO_GATEWAY: "gateway",
+    Cause.GATEWAY_REFUSED: "gateway",
+    Cause.GATEWAY_SILENT: "gateway",
+    Cause.GATEWAY_ROUTES_NOTHING: "gateway",
+    Cause.REMOTE_GATEWAY_UNREACHABLE: "gateway",
+    Cause.REMOTE_SERVERS_UNREACHABLE: "server",
+    Cause.SERVER_DOWN: "server",
+    Cause.SERVER_UNREACHABLE: "server",
+    Cause.UNRESOLVED: "DNS",
+    Cause.GATEWAY_AGENT_DOWN: "gateway",
+    Cause.GATEWAY_TOKEN: "gateway",
+    Cause.SERVERS_NOT_EXPOSED: "gateway",
+    Cause.UNREACHABLE_FROM_OUTSIDE: "return route",
+    Cause.NO_RETURN_ROUTE: "return route",
+    Cause.GOSSIP_KEY: "gossip",
+    Cause.CLOCK_SKEW: "clock",
+}
+"""The part that is at fault, where the hop would mislead: a dead remote gateway is noticed at the hop SNI."""
+
+
+class Failure(Struct, frozen=True):
+    """A failed step. `needed` and `offered` are names in certificates."""
+
+    hop: DialStage
+    cause: Cause
+    reason: str
+    remedy: str = ""
+    gateway: str = ""
+    needed: str = ""
+    offered: tuple[str, ...] = field(default=())
+    timed_out: bool = False
+    """True if the connection stayed open without a response. A gateway without a route closes it."""
+    suspects: tuple[Suspect, ...] = ()
+    """The faults that the evidence leaves open, if the cause alone does not name one."""
+    gateway_of: str = ""
+    """The datacenter of the faulty gateway, for causes that occur at either end of a route."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Returns the fields that describe the failure in a row of the report."""
+        out: dict[str, Any] = {
+            "Hop": self.hop.value,
+            "Part": _PARTS.get(self.cause, self.hop.value),
+            "Cause": self.cause.value,
+            "Reason": self.reason,
+            "Remedy": self.remedy,
+        }
+        if self.gateway:
+            out["Gateway"] = self.gateway
+        if self.gateway_of:
+            out["GatewayOf"] = self.gateway_of
+        if self.suspects:
+            out["Suspects"] = [suspect.value for suspect in self.suspects]
+        if self.needed:
+            out["NeededName"] = self.needed
+            out["OfferedNames"] = list(self.offered)
+        return out
+
+
+def chain(error: BaseException | None) -> Iterator[BaseException]:
+    """Yields an error and its causes, outermost first."""
+    for _ in range(16):
+        if error is None:
+            return
+        yield error
+        error = error.__cause__
+
+
+def is_silent(failure: Failure) -> bool:
+    """Returns True if nothing was heard of the server behind the gateway, so that the cause is open."""
+    return failure.cause is Cause.BEYOND_GATEWAY
+
+
+def failure_of(error: BaseException) -> Failure:
+    """Explains a single error."""
+    hop_error = next((e for e in chain(error) if isinstance(e, HopError)), None)
+    gateway = hop_error.gateway if hop_error is not None else ""
+    hop = hop_error.hop if hop_error is not None else DialStage.RPC
+    reason = hop_error.reason if hop_error is not None else str(error)
+    tls = next((e for e in chain(error) if isinstance(e, TlsError)), None)
+    if tls is not None:
+        return _of_tls(tls, hop, reason, gateway)
+    connect = next((e for e in chain(error) if isinstance(e, ConnectError)), None)
+    if connect is not None:
+        return _of_connect(connect, reason, gateway)
+    if hop is DialStage.NO_GATEWAY:
+        return Failure(hop, Cause.NO_GATEWAY, reason)
+    if hop is DialStage.UNKNOWN_DATACENTER:
+        return Failure(hop, Cause.UNKNOWN_DATACENTER, reason)
+    return _of_rpc(error, hop, reason, gateway)
+
+
+def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
+    if isinstance(error.__cause__, socket.gaierror):
+        remedy = "correct the gateway's address, its record in DNS, or the resolver of this server"
+        return Failure(DialStage.DIAL, Cause.UNRESOLVED, reason, remedy, gateway)
+    if error.refused:
+        return Failure(
+            DialStage.DIAL,
+            Cause.GATEWAY_REFUSED,
+            reason,
+            "nothing listens there: start the gateway (its Envoy), or correct its registered "
+            "address and port",
+            gateway,
+        )
+    return Failure(
+        DialStage.DIAL,
+        Cause.GATEWAY_SILENT,
+        reason,
+        "check that the host is up, and that no firewall or missing route drops the packets",
+        gateway,
+    )
+
+
+def _of_tls(error: TlsError, hop: DialStage, reason: str, gateway: str) -> Failure:
+    message = str(error)
+    # The peer may reject our certificate after the handshake. The hop is still TLS, not RPC.
+    hop = DialStage.TLS if hop is DialStage.RPC else hop
+    match error:
+        case TlsNameError():
+            return Failure(
+                DialStage.TLS,
+                Cause.MISSING_NAME,
+                reason,
+                f"issue that server a certificate with the name {error.needed!r}",
+                gateway,
+                error.needed,
+                error.offered,
+            )
+        case TlsExpiredError():
+            return _expired(message, reason, gateway)
+        case TlsUnknownAuthorityError():
+            ours = "does not know the CA of our certificate" in message
+            return Failure(
+                DialStage.TLS,
+                Cause.OUR_AUTHORITY_UNKNOWN if ours else Cause.UNKNOWN_AUTHORITY,
+                reason,
+                "all datacenters need certificates of one CA: compare `ca_file` and `cert_file` "
+                "on both sides",
+                gateway,
+            )
+        case TlsClientCertificateError():
+            return Failure(
+                DialStage.TLS,
+                Cause.OUR_CERTIFICATE_REFUSED,
+                reason,
+                "check `cert_file` here: the other side wants a certificate of its CA, "
+                "valid by its clock, and good for client authentication",
+                gateway,
+            )
+        case TlsAlpnError():
+            return Failure(
+                DialStage.ALPN,
+                Cause.NO_COMMON_PROTOCOL,
+                reason,
+                "the peer is not a server of a federation through mesh gateways: check its version, "
+                "and set `connect.enable_mesh_gateway_wan_federation` there",
+                gateway,
+            )
+        case TlsEofError() | TlsTimeoutError():
+            timed_out = isinstance(error, TlsTimeoutError)
+            return Failure(hop, Cause.BEYOND_GATEWAY, reason, "", gateway, timed_out=timed_out)
+        case _:
+            return Failure(
+                hop, Cause.NOT_TLS, reason, "check that a mesh gateway listens there", gateway
+            )
+
+
+def _expired(message: str, reason: str, gateway: str) -> Failure:
+    if "our certificate" in message:
+        cause, remedy = (
+            Cause.OUR_CERTIFICATE_EXPIRED,
+            "renew `cert_file` here, or correct the clock of the other host",
+        )
+    elif "not yet valid" in message:
+        cause, remedy = (
+            Cause.NOT_YET_VALID,
+            "the clock of one of the two hosts is wrong: compare them",
+        )
+    else:
+        cause, remedy = (
+            Cause.EXPIRED,
+            "renew that server's certificate; if it is not expired, the clock here is wrong",
+        )
+    return Failure(DialStage.TLS, cause, reason, remedy, gateway)
+
+
+def is_denial(reason: str) -> bool:
+    """Returns True if Consul's error means that a token is unknown or lacks a permission."""
+    return PERMISSION_DENIED in reason or ACL_NOT_FOUND in reason
+
+
+def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
+    """The primary does not allow our server `operator = "<access>"` on federation states."""
+    wanted = f"a token of {primary} with {TOKEN_RULES}"
+    if not has_token:
+        problem = "no replication token is set here"
+        remedy = f"set acl.tokens.replication on this datacenter's servers to {wanted}"
+    elif ACL_NOT_FOUND in reason:
+        problem = f"{primary} does not know the replication token that is set here"
+        remedy = f"correct acl.tokens.replication on this datacenter's servers: {wanted}"
+    else:
+        problem = f'the replication token lacks `operator = "{access}"`'
+        remedy = f"add that permission in {primary}: acl.tokens.replication must be {wanted}"
+    reason = (
+        f"datacenter {primary} does not allow us to {access} federation states: {reason}; {problem}"
+    )
+    rules = " ".join(TOKEN_RULES.split("`")[1::2])
+    remedy += (
+        f". For a new token: on a server of {primary}, run `proconsul acl policy create -name "
+        f"replication-{here} -rules '{rules}'` and "
+        f"`proconsul acl token create -policy-name replication-{here}`; "
+        f"on every server of {here}, run `proconsul acl set-agent-token replication <SecretID>`"
+    )
+    return Failure(DialStage.ACL, Cause.ACL, reason, remedy)
+
+
+def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> Failure:
+    if is_denial(reason):
+        remedy = (
+            "correct this server's replication token (`acl.tokens.replication`), which the primary does "
+            f"not know: a token with {TOKEN_RULES} there"
+            if ACL_NOT_FOUND in reason
+            else "give this server a replication token (`acl.tokens.replication`) with "
+            f"{TOKEN_RULES} in the primary datacenter"
+        )
+        return Failure(DialStage.ACL, Cause.ACL, reason, remedy, gateway)
+    if NO_LEADER in reason:
+        return Failure(
+            DialStage.RPC,
+            Cause.NO_LEADER,
+            reason,
+            "the datacenter has no leader: look at its servers",
+        )
+    if isinstance(error, DeadlineError | TimeoutError):
+        return Failure(
+            hop, Cause.RPC, reason or "no answer in time", "check the server's load", timed_out=True
+        )
+    remedy = "" if isinstance(error, RemoteError) else "look at the server's log"
+    return Failure(hop, Cause.RPC, reason, remedy, gateway)

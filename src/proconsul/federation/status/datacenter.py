@@ -1,0 +1,329 @@
+"""One datacenter in the status report: the probes towards it, and the verdict that follows from them.
+
+`Reachable` says whether this server's calls arrive. They may use an old connection, or go around the local
+gateways, which the calls of services cannot. `Problems` has everything else that stops calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from proconsul.domain.errors import NO_LEADER
+from proconsul.federation.status import faults
+from proconsul.federation.status.causes import (
+    Cause,
+    Failure,
+    denied,
+    failure_of,
+    is_denial,
+    is_silent,
+)
+from proconsul.federation.status.diagnosis import (
+    Diagnosis,
+    delayed_by,
+    own_gateway,
+    registered_fault,
+)
+from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
+from proconsul.federation.status.rows import state_json, unusable_json
+from proconsul.federation.transport.locator import Gateway, GatewaySource, addresses, usable
+from proconsul.gossip.targets import is_encryption_mismatch
+from proconsul.rpc.dialer import Destination, DialStage
+from proconsul.runtime.scope import run_concurrently
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.federation.status.collector import StatusServer, WanServer
+
+
+class DatacenterStatus:
+    """Call `probe` for this datacenter and for our own, and then `report`."""
+
+    def __init__(
+        self, server: StatusServer, prober: FederationProber, name: str, members: list[WanServer]
+    ) -> None:
+        self._server, self._prober, self._name, self._members = server, prober, name, members
+        self._is_own = name == server.datacenter
+        self._state = next((s for s in server.states() if s.datacenter == name), None)
+        published = (self._state and self._state.mesh_gateways) or ()
+        self._registered = server.local_gateways() if self._is_own else published
+        self._group = faults.GatewayGroup(
+            name, self._registered[:GATEWAYS_MAX], server.has_managed_ca
+        )
+        self._used: list[Gateway] = []
+        self._gateways: list[Gateway] = []
+        """Ours come first. If none of ours is used, they are the last ones, which explain the outage."""
+        if server.locator is not None and server.connect is not None:
+            self._used = server.locator.known(name)
+            found = sorted([*server.locator.unused(), *self._used], key=lambda g: not _is_local(g))
+            self._gateways = found[:GATEWAYS_MAX]
+        self._leader, self._whole_route = "", ProbeOutcome()
+        self._refusal: Failure | None = None
+        self._through: dict[Gateway, ProbeOutcome] = {}
+        self._servers: list[ProbeOutcome] = []
+
+    async def probe(self) -> None:
+        """Probes the route of normal calls, each gateway and each server concurrently."""
+        name, prober = self._name, self._prober
+        calls: list[Coroutine[Any, Any, Any]] = [
+            prober.timed(partial(self._server.leader_of, name)),
+            self._check_permissions(),
+            *(prober.gateway(gateway, name) for gateway in self._gateways),
+            *(
+                prober.server(Destination(name, m.node, m.address), reads_clock=m.is_proconsul)
+                for m in self._members
+            ),
+        ]
+        first, self._refusal, *rest = await run_concurrently("federation-status", calls)
+        self._leader, self._whole_route = first
+        self._through = dict(zip(self._gateways, rest, strict=False))
+        self._servers = rest[len(self._gateways) :]
+        if self._is_own:
+            for gateway, outcome in self._through.items():
+                failure = own_gateway(gateway, outcome, self._group)
+                failure = failure and replace(failure, gateway_of=name)
+                self._through[gateway] = replace(outcome, failure=failure)
+
+    async def _check_permissions(self) -> Failure | None:
+        """Returns a failure if the primary denies us permissions that the federation needs."""
+        server = self._server
+        if self._is_own or self._name != server.primary_datacenter or server.locator is None:
+            return None
+
+        async def ask(until: float) -> str:
+            await server.read_in_primary(until)
+            return ""
+
+        refusal = partial(
+            denied, server.datacenter, self._name, has_token=server.has_replication_token
+        )
+        read = (await self._prober.timed(ask))[1].failure
+        if read is not None and read.cause is Cause.ACL:
+            return refusal("read", read.reason)
+        return refusal("write", error) if is_denial(error := server.publishing_error) else None
+
+    async def report(self, home: DatacenterStatus) -> dict[str, Any]:
+        """Returns the row, after the probes that depend on the first results."""
+        calls: list[Coroutine[Any, Any, Any]] = [
+            self._ask_directly(),
+            self._return_route(home),
+            self._unreached(home),
+        ]
+        direct, inbound, unreached = await run_concurrently("federation-status", calls)
+        self._diagnose(home, direct)
+        if unreached and all(member.status == "alive" for member in self._members):
+            self._explain_timeouts(unreached)
+        failure = self._verdict(home) or self._refusal
+        problems = {p.cause: p for p in (*self._problems(home), inbound) if p and not failure}
+        row: dict[str, Any] = {
+            "Datacenter": self._name,
+            "Primary": self._name == self._server.primary_datacenter,
+            "Local": self._is_own,
+            **ProbeOutcome(failure, self._whole_route.round_trip_s).as_json(),
+            "Problems": [{**p.as_json(), "Inbound": p is inbound} for p in problems.values()],
+            "Warnings": [unreached.as_json()] if unreached else [],
+            "Leader": self._leader,
+            "AliveServers": sum(m.status == "alive" for m in self._members),
+            "FailedServers": sum(m.status != "alive" for m in self._members),
+            "Servers": [
+                {"Node": m.node, "Address": host_port(m.address), "Status": m.status, **o.as_json()}
+                for m, o in zip(self._members, self._servers, strict=True)
+            ],
+            "Gateways": [self._gateway_row(gateway) for gateway in self._gateways],
+            "FederationState": state_json(self._state),
+            "UnusableGateways": unusable_json(self._registered),
+        }
+        if direct:
+            row["RemoteGateways"] = [{"Address": str(g), **o.as_json()} for g, o in direct]
+        return row
+
+    @property
+    def _uses_gateways(self) -> bool:
+        """False if servers were reached directly. Only connections through gateways use ALPN."""
+        is_direct = self._is_own or any(o.peer and not o.peer.alpn for o in self._servers)
+        return self._server.locator is not None and not is_direct
+
+    async def _ask_directly(self) -> list[tuple[Gateway, ProbeOutcome]]:
+        """Probes the datacenter's gateways, or its last ones, if nothing came back through ours."""
+        locator = self._server.locator
+        is_open = any(
+            o.failure and is_silent(o.failure) and not o.banner for o in self._through.values()
+        )
+        if self._is_own or locator is None or not is_open:
+            return []
+        healthy = addresses(usable(self._registered), wan=True)
+        remote = [Gateway(address, GatewaySource.REPLICATED) for address in healthy]
+        remote = (remote or locator.last_registered(self._name))[:GATEWAYS_MAX]
+        calls = [self._prober.ping_through(g, self._name, is_brief=True) for g in remote]
+        return list(zip(remote, await run_concurrently("federation-status", calls), strict=True))
+
+    async def _unreached(self, home: DatacenterStatus) -> Failure | None:
+        """Asks each of the datacenter's gateways for its banner, if it has several."""
+        rows = usable(self._group.rows)
+        remote = addresses(rows, wan=True)
+        ours = next((g for g, o in home._through.items() if o.is_ok and o.banner), None)
+        has_banners = all(member.is_proconsul for member in self._members)
+        if not (ours and len(remote) > 1 and has_banners and self._uses_gateways):
+            return None
+        silent = await self._prober.unreached(ours, self._name, remote)
+        group = replace(self._group, rows=[r for r in rows if r.best_address(wan=True) in silent])
+        return group.unreached(self._server.datacenter, str(ours)) if silent else None
+
+    def _explain_timeouts(self, unreached: Failure) -> None:
+        def explained(outcome: ProbeOutcome) -> ProbeOutcome:
+            return replace(outcome, failure=delayed_by(unreached, outcome.failure))
+
+        self._whole_route = explained(self._whole_route)
+        self._servers = [explained(outcome) for outcome in self._servers]
+        self._through = {gateway: explained(o) for gateway, o in self._through.items()}
+
+    async def _return_route(self, home: DatacenterStatus) -> Failure | None:
+        """Has the datacenter dial us, since only it can test our WAN address and our firewall."""
+        server, name = self._server, self._name
+        gateway = next((g for g, o in self._through.items() if o.is_ok), None)
+        answering = zip(self._members, self._servers, strict=True)
+        node = next((m.node for m, o in answering if m.is_proconsul and o.is_ok), "")
+        if not (gateway and node and self._uses_gateways) or home._local_failure(home):
+            return None
+        cause = await self._prober.dial_back(gateway, name, node, server.datacenter, server.node)
+        if cause is Cause.BEYOND_GATEWAY:
+            return home._group.no_return_route(name)
+        if cause is Cause.GOSSIP_KEY:
+            return faults.gossip_keys_differ(server.datacenter, name, server.primary_datacenter)
+        if cause is None:
+            return None
+        reason = (
+            f"the servers of {name} cannot connect to us through their gateways ({cause.value})"
+        )
+        if cause is Cause.RPC:
+            reason = f"the route back from {name} could not be checked in time"
+        return Failure(DialStage.SNI, Cause.NO_RETURN_ROUTE, reason, faults.look_there(name))
+
+    def _diagnose(
+        self, home: DatacenterStatus, direct: Sequence[tuple[Gateway, ProbeOutcome]]
+    ) -> None:
+        """Replaces the errors of gateways and servers with their causes."""
+        server, nodes = self._server, [m.node for m in self._members]
+        has_banners = bool(nodes) and all(m.is_proconsul for m in self._members)
+        diagnosis = Diagnosis(
+            server.node, server.datacenter, self._group, nodes, has_banners, direct
+        )
+        for gateway, outcome in () if self._is_own else self._through.items():
+            at_home = home._through.get(gateway, ProbeOutcome()).failure
+            is_vague = outcome.failure and (
+                is_silent(outcome.failure) or outcome.failure.hop is DialStage.DIAL
+            )
+            is_ours = at_home and (is_vague or gateway not in self._used)
+            failure = at_home if is_ours else diagnosis.gateway(gateway, outcome)
+            self._through[gateway] = replace(outcome, failure=failure)
+        through = list(self._through.values()) if self._uses_gateways else []
+        for position, (node, outcome) in enumerate(zip(nodes, self._servers, strict=True)):
+            if (failure := outcome.failure) is not None:
+                unused = self._local_failure(home) if failure.cause is Cause.NO_GATEWAY else None
+                self._servers[position] = ProbeOutcome(
+                    unused or diagnosis.server(node, failure, through)
+                )
+
+    def _local_failure(self, home: DatacenterStatus) -> Failure | None:
+        """Returns why no gateway of ours leads to the datacenter, or None if one does."""
+        local = {g: outcome.failure for g, outcome in self._through.items() if _is_local(g)}
+        failure = next(iter(local.values()), None) if all(local.values()) else None
+        locator = self._server.locator
+        if locator is None or any(gateway in self._used for gateway in local):
+            return failure
+        why, remedy = locator.describe(), home._group.restart()
+        if stated := registered_fault(home._group):
+            return stated
+        if failure is not None:
+            return replace(failure, reason=f"{failure.reason}; {why}")
+        if local:
+            why += "; it answers when asked directly"
+            remedy = "its Envoy runs, so correct its check or its registration, or wait for its next check"
+        return Failure(DialStage.NO_GATEWAY, Cause.NO_GATEWAY, why, remedy)
+
+    def _verdict(self, home: DatacenterStatus) -> Failure | None:
+        """Returns the reason why the datacenter is not reachable, or None if it is."""
+        server, failure = self._server, self._whole_route.failure
+        if failure is None and self._leader:
+            return None
+        failure = failure or failure_of(ProconsulError(NO_LEADER))
+        down = [m.node for m, o in zip(self._members, self._servers, strict=True) if not o.is_ok]
+        if failure.cause is Cause.NO_LEADER and down:
+            return replace(
+                failure, remedy=f"a quorum needs more servers: {faults.restart_agent(down)}"
+            )
+        if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
+            return failure
+        if is_encryption_mismatch(join_error := server.join_error(self._name)):
+            return faults.gossip_keys_differ(
+                server.datacenter, self._name, server.primary_datacenter
+            )
+        if not (self._members or self._state) and self._name in server.applicants():
+            reason = (
+                f"servers of {self._name} connect with valid certificates, but do not get into the WAN "
+                "pool. Most likely they have another gossip key; the log of this server has the error"
+            )
+            fault = faults.gossip_keys_differ(
+                server.datacenter, self._name, server.primary_datacenter
+            )
+            return replace(fault, reason=reason)
+        for outcomes in (
+            self._servers,
+            [self._through[g] for g in self._gateways if g in self._used],
+        ):
+            if outcomes and not any(outcome.is_ok for outcome in outcomes):
+                return outcomes[0].failure
+        if self._uses_gateways and not self._used:
+            return self._local_failure(home)
+        if self._members:
+            if failure.cause is Cause.RPC:
+                remedy = (
+                    "new connections work, so ask again in a few seconds. If it stays, read the log"
+                )
+                failure = replace(failure, remedy=remedy)
+            return (self._uses_gateways and self._local_failure(home)) or failure
+        return Failure(
+            DialStage.UNKNOWN_DATACENTER,
+            Cause.UNKNOWN_DATACENTER,
+            f"no server of {self._name} is in the WAN pool"
+            + (f": {join_error}" if join_error else ""),
+            f"its servers have not joined yet, or were forgotten: {faults.look_there(self._name)}",
+        )
+
+    def _problems(self, home: DatacenterStatus) -> Iterator[Failure | None]:
+        """Yields the faults that this server's own calls do not notice. Of one cause, the last one counts."""
+        if self._uses_gateways:
+            yield self._local_failure(home)
+            if not any(outcome.is_ok for outcome in self._servers):
+                yield next((outcome.failure for outcome in self._servers), None)
+            yield from (self._group.announced(outcome.banner) for outcome in self._through.values())
+            yield self._group.lost_agent() if self._group.has_lost_agents else None
+        if self._is_own and self._used:
+            yield self._local_failure(home)
+        for outcome in self._through.values() if self._is_own else ():
+            if outcome.failure and outcome.failure.cause is Cause.GATEWAY_TOKEN:
+                yield outcome.failure
+        for member, outcome in zip(self._members, self._servers, strict=True):
+            yield faults.clock_skew(self._server.node, member.node, outcome.clock_ahead_s)
+
+    def _gateway_row(self, gateway: Gateway) -> dict[str, Any]:
+        locator, now = self._server.locator, asyncio.get_running_loop().time()
+        failed = locator is not None and locator.is_failed(gateway, self._name, now)
+        return {
+            "Address": str(gateway),
+            "Source": gateway.source.value,
+            # Within our own datacenter, servers are dialled without gateways
+            "LastDial": "none" if self._is_own else "failed" if failed else "ok",
+            "Used": gateway in self._used,
+            **self._through[gateway].as_json(),
+        }
+
+
+def _is_local(gateway: Gateway) -> bool:
+    return gateway.source is GatewaySource.CATALOG

@@ -1,0 +1,216 @@
+"""Says why a datacenter, its gateways or its servers do not answer, from what the probes found.
+
+Most failures behind a gateway look alike, and the firewall may let only gateways through. The evidence is
+therefore what our gateway does for our own datacenter, the banners of both gateways, and the checks that the
+other datacenter has published. A direct probe of its gateways counts only if it is answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.federation.status.causes import Cause, Failure, Suspect, is_silent
+from proconsul.federation.status.faults import (
+    GatewayGroup,
+    enrol_again,
+    look_there,
+    reissue,
+    restart_agent,
+)
+from proconsul.federation.status.probe import ProbeOutcome
+from proconsul.federation.transport.locator import Gateway, GatewaySource, exposed
+from proconsul.rpc.dialer import DialStage
+
+_THEIR_CERTIFICATE = {Cause.EXPIRED, Cause.UNKNOWN_AUTHORITY, Cause.MISSING_NAME}
+_OUR_CERTIFICATE = {
+    Cause.OUR_CERTIFICATE_EXPIRED,
+    Cause.OUR_AUTHORITY_UNKNOWN,
+    Cause.OUR_CERTIFICATE_REFUSED,
+}
+_LOCAL_GATEWAY = {Cause.GATEWAY_SILENT, Cause.GATEWAY_ROUTES_NOTHING}
+_SUSPICIONS = {
+    Suspect.WAN_ADDRESS: "the WAN address is wrong",
+    Suspect.FIREWALL: "a firewall is closed",
+    Suspect.GATEWAY_DOWN: "that gateway is down or hangs",
+    Suspect.SERVERS_DOWN: "the servers behind it are down",
+}
+
+
+def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> Failure | None:
+    """Diagnoses a gateway of our datacenter by its probe towards our own servers."""
+    rows = [row for row in ours.rows if row.best_address(wan=False) == gateway.address]
+    group, failure = replace(ours, rows=rows), outcome.failure
+    if group.has_lost_agents and (failure is None or outcome.banner):
+        return group.lost_agent()
+    if announced := group.announced(outcome.banner):
+        return replace(announced, gateway=str(gateway))
+    if failure is None:
+        return None
+    if failure.cause is Cause.GATEWAY_REFUSED:
+        hint = "If it runs, correct -address, or read its log and its agent's: it may wait for a valid token"
+        return replace(failure, remedy=f"nothing listens there: {group.restart()}. {hint}")
+    if ours.is_managed and failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
+        remedy = enrol_again("the server with that certificate", ours.datacenter)
+        return replace(failure, remedy=remedy)
+    if not is_silent(failure):
+        return failure
+    if failure.timed_out and not outcome.banner:
+        return replace(
+            failure,
+            cause=Cause.GATEWAY_SILENT,
+            reason=f"the local gateway {gateway} accepts connections, but answers none ({failure.reason})",
+            remedy=f"its Envoy hangs or is overloaded, so restart it: {group.restart()}",
+        )
+    remedy = (
+        f"allow TCP from {gateway.address[0]} to the RPC port of the servers of {ours.datacenter}"
+    )
+    if not outcome.banner:
+        remedy += f". If that is open, check the gateway's agent and token; {group.restart()}"
+    return replace(
+        failure,
+        hop=DialStage.SNI,
+        cause=Cause.GATEWAY_ROUTES_NOTHING,
+        reason=f"the local gateway {gateway} does not reach the servers of its own datacenter "
+        f"({failure.reason})",
+        remedy=remedy,
+    )
+
+
+def registered_fault(group: GatewayGroup) -> Failure | None:
+    """Returns the fault of a datacenter's gateways that their registrations alone show."""
+    if group.rows and not exposed(group.rows):
+        return group.announced(Banner.SERVERS_NOT_EXPOSED)
+    return None
+
+
+def delayed_by(unreached: Failure | None, failure: Failure | None) -> Failure | None:
+    """Attributes a timeout beyond our gateway to an `unreached` gateway, which Envoy may have tried first."""
+    if not (unreached and failure and failure.timed_out) or failure.cause in _LOCAL_GATEWAY:
+        return failure
+    reason = f"a probe timed out, probably because {unreached.reason}"
+    return replace(unreached, reason=reason)
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """Diagnoses the probes that the server `node` in the datacenter `here` has sent to `theirs`."""
+
+    node: str
+    here: str
+    theirs: GatewayGroup
+    servers: Sequence[str]
+    has_banners: bool
+    """False if their gateways may be Consul's, so that the lack of a banner proves nothing."""
+    direct: Sequence[tuple[Gateway, ProbeOutcome]]
+    """The probes that went from this server straight to their gateways."""
+
+    def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
+        """Diagnoses the route through one of their gateways, or through one of ours that works at home."""
+        failure, name = outcome.failure, self.theirs.datacenter
+        if failure is None:
+            return None
+        if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
+            return replace(failure, remedy=enrol_again(self.node, self.here))
+        if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
+            return replace(failure, remedy=look_there(name))
+        if gateway.source is not GatewaySource.CATALOG and failure.hop is DialStage.DIAL:
+            return replace(failure, remedy=self._first_contact(gateway))
+        if not is_silent(failure):
+            return failure
+        # Without a route, a handshake may also end in a timeout, but the failure belongs to routing by SNI
+        failure = replace(failure, hop=DialStage.SNI)
+        if stated := self.theirs.announced(outcome.banner) or registered_fault(self.theirs):
+            return stated
+        if outcome.banner:
+            return self._no_servers(failure)
+        if gateway.source is not GatewaySource.CATALOG:
+            if self.has_banners or not self.servers:
+                return replace(failure, remedy=self._first_contact(gateway))
+            return self._no_servers(failure)
+        if not self.direct:
+            return replace(
+                failure,
+                cause=Cause.GATEWAY_LACKS_ROUTE,
+                reason=f"the local gateway {gateway} works, but no gateway of {name} is known here",
+                remedy=f"{self.theirs.restart()}. If it runs, replication fails: {look_there(name)}",
+            )
+        return self._between_gateways(failure, gateway)
+
+    def _first_contact(self, gateway: Gateway) -> str:
+        return (
+            f"{look_there(self.theirs.datacenter)}. If its gateway works there, correct {gateway} in "
+            f"`primary_gateways` or -wan-address, or allow TCP from the servers of {self.here} to it"
+        )
+
+    def _no_servers(self, failure: Failure) -> Failure:
+        return replace(
+            failure,
+            cause=Cause.REMOTE_SERVERS_UNREACHABLE,
+            reason=f"{self.theirs.name} listens, but no server answers through it ({failure.reason})",
+            remedy=f"If the servers are down or hang: {restart_agent(self.servers)}. "
+            f"If they run, their gateway cannot reach them: {look_there(self.theirs.datacenter)}",
+        )
+
+    def _between_gateways(self, failure: Failure, gateway: Gateway) -> Failure:
+        """Our gateway works, and nothing has come back from theirs."""
+        theirs, works = self.theirs, f"the local gateway {gateway} works"
+        if reached := next((str(g) for g, outcome in self.direct if outcome.is_ok), ""):
+            return replace(
+                failure,
+                cause=Cause.GATEWAY_LACKS_ROUTE,
+                reason=f"{works}, and {theirs.name} answers this server at {reached}, but not the local "
+                "gateway: a firewall is closed between them, or the local gateway's routes are old",
+                remedy=f"{theirs.remedies([Suspect.FIREWALL], self.here)}. "
+                "Otherwise read the log of the local gateway's agent",
+                suspects=(Suspect.FIREWALL, Suspect.OLD_ROUTES),
+            )
+        failures = [outcome.failure for _, outcome in self.direct if outcome.failure]
+        if not self.has_banners and (accepted := next(filter(is_silent, failures), None)):
+            return self._no_servers(replace(failure, reason=accepted.reason))
+        addresses = " and ".join(str(remote) for remote, _ in self.direct)
+        reason = f"{works}, but gets no answer from {theirs.name} at {addresses}"
+        suspects: tuple[Suspect, ...] = (Suspect.GATEWAY_DOWN,)
+        if any(direct.cause is Cause.GATEWAY_REFUSED for direct in failures):
+            reason += " (connection refused)"
+        if all(row.is_critical for row in exposed(theirs.rows)):
+            state = "down" if theirs.rows else "not registered any more"
+            reason += f", and {theirs.datacenter} has reported that it is {state}"
+            remedy = theirs.restart()
+        else:
+            suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
+            suspects += () if self.has_banners else (Suspect.SERVERS_DOWN,)
+            reason += ". From here, these look alike: " + "; ".join(
+                _SUSPICIONS[s] for s in suspects
+            )
+            remedy = f"To narrow it down: {look_there(theirs.datacenter)}. "
+            remedy += theirs.remedies(suspects, self.here)
+        cause = Cause.REMOTE_GATEWAY_UNREACHABLE
+        return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
+
+    def server(self, node: str, failure: Failure, through: Sequence[ProbeOutcome]) -> Failure:
+        """`through` are the diagnosed probes of the gateways on the route, ours first."""
+        name = self.theirs.datacenter
+        if failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
+            holder = (self.node, self.here) if failure.cause in _OUR_CERTIFICATE else (node, name)
+            if self.theirs.is_managed:
+                return replace(failure, remedy=enrol_again(*holder))
+            return replace(failure, remedy=f"{failure.remedy}. {reissue(*holder)}")
+        remedy = f"{restart_agent([node])}. If it is running, check that its RPC port is open"
+        if not is_silent(failure) and failure.hop is not DialStage.DIAL:
+            return failure
+        if not through:
+            return replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=remedy)
+        if not any(outcome.is_ok for outcome in through):
+            return through[0].failure or failure
+        return replace(
+            failure,
+            hop=DialStage.SNI,
+            cause=Cause.SERVER_DOWN,
+            reason=f"the server {node} does not answer through the gateways, although other "
+            f"servers of {name} do",
+            remedy=f"{remedy} for the gateways of {name}, and that it is in the catalog there",
+        )

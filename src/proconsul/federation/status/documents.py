@@ -1,0 +1,128 @@
+"""Makes this server's two reports. They do not depend on the caller, so that all callers can share them."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from proconsul import VERSION
+from proconsul.domain.base import prepared
+from proconsul.domain.catalog.types import CRITICAL, CheckServiceNode
+from proconsul.domain.federation.states import ServerReport
+from proconsul.domain.golang.json import to_json
+from proconsul.federation.status import reports
+from proconsul.federation.status.port import FederationPort
+from proconsul.federation.status.probe import GATEWAYS_MAX
+from proconsul.federation.status.rows import rfc3339
+from proconsul.raft.node import RaftNode
+from proconsul.server.context import ServerContext
+from proconsul.server.operator.status import RaftViews
+from proconsul.server.replication.replicator import ReplicationStatus, Replicator
+from proconsul.server.takeover import raft_directory
+from proconsul.telemetry.metrics import INTERVAL_S, Interval
+from proconsul.util.address import host_port
+
+OUTPUT_CHARS_MAX = 300
+_BLOCK_BYTES = 512
+_CHARTS = (
+    ("rpc-requests", "1/s", "consul.rpc.request"),
+    ("raft-writes", "1/s", "consul.raft.apply"),
+    ("commit-time", "ms", "consul.raft.commitTime"),
+    ("leader-contact", "ms", "consul.raft.leader.lastContact"),
+    ("memory", "bytes", "consul.runtime.sys_bytes"),
+)
+
+
+def encoded(report: reports.ReportRecord) -> ServerReport:
+    """Returns the report as the response of an RPC."""
+    return ServerReport(to_json(report).decode())
+
+
+async def probe_report(
+    port: FederationPort, replicators: Mapping[str, Replicator]
+) -> reports.ProbeReport:
+    """Probes all datacenters as `federation status` does, and adds gateways and replication."""
+    status = msgspec.convert(await port.quiet_report(), prepared(reports.Status))
+    gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in port.states()}
+    gateways[port.datacenter] = _gateways(port.local_gateways())
+    replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
+    return reports.ProbeReport(status, gateways, replicas)
+
+
+def _gateways(rows: Sequence[CheckServiceNode]) -> list[reports.RegisteredGateway]:
+    found = []
+    for row in rows[:GATEWAYS_MAX]:
+        check = next((check for check in row.checks or () if check.status == CRITICAL), None)
+        failing = f"{check.name}: {check.output}"[:OUTPUT_CHARS_MAX] if check else ""
+        lan, wan = host_port(row.best_address(wan=False)), host_port(row.best_address(wan=True))
+        found.append(reports.RegisteredGateway(row.node.node, row.service.id, lan, wan, failing))
+    return found
+
+
+def _progress(kind: str, status: ReplicationStatus) -> reports.ReplicaProgress:
+    return reports.ReplicaProgress(
+        kind,
+        status.running,
+        status.committed_index,
+        status.lag,
+        status.lag_indexes,
+        rfc3339(status.last_success),
+        status.last_error,
+    )
+
+
+async def details(
+    context: ServerContext,
+    raft: RaftNode,
+    views: RaftViews,
+    snapshots: reports.SnapshotsReport | None,
+) -> reports.ServerDetails:
+    """Returns what only this server knows about itself."""
+    data_dir = context.config.data_dir
+    disk = await asyncio.to_thread(_disk, raft_directory(data_dir)) if data_dir else None
+    stats, intervals = raft.stats(), context.metrics.finished(0)
+    progress = reports.RaftProgress(
+        state=stats["state"],
+        term=int(stats["term"]),
+        last_index=int(stats["last_log_index"]),
+        commit_index=int(stats["commit_index"]),
+        applied_index=int(stats["applied_index"]),
+        snapshot_index=int(stats["last_snapshot_index"]),
+    )
+    charts = tuple(_series(intervals, *chart) for chart in _CHARTS)
+    return reports.ServerDetails(
+        VERSION, views.peers().servers or [], progress, disk, charts, snapshots
+    )
+
+
+def _disk(directory: Path) -> reports.Disk | None:
+    try:
+        usage, paths = shutil.disk_usage(directory), list(directory.rglob("*"))
+    except OSError:
+        return None
+    blocks = 0  # the file of the log is sparse, so its size would mislead
+    for path in paths:
+        with suppress(OSError):  # an old snapshot may have been removed meanwhile
+            blocks += path.stat().st_blocks
+    return reports.Disk(usage.total, usage.free, blocks * _BLOCK_BYTES)
+
+
+def _series(
+    intervals: Sequence[Interval], name: str, unit: str, metric: str
+) -> reports.MetricSeries:
+    points = []
+    for interval in intervals:
+        if unit == "1/s":
+            counter = interval.counters.get(metric)
+            value: float | None = counter.aggregate().sum / INTERVAL_S if counter else 0.0
+        else:
+            timer = interval.samples.get(metric)
+            value = timer.aggregate().mean() if timer else interval.gauges.get(metric)
+        if value is not None:
+            points.append((int(interval.start), round(value, 3)))
+    return reports.MetricSeries(name, unit, points)

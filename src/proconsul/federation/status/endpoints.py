@@ -1,0 +1,151 @@
+"""The endpoints for diagnoses, which Consul does not have.
+
+The caller may name the server that has to report. Reports therefore do not use `rpc.forward`, which picks
+any server, and might pick one of Consul. The name only selects among the servers that gossip knows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+
+from proconsul.cluster.router import Router
+from proconsul.domain.base import decode, encode
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.states import (
+    CANNOT_REPORT,
+    UNKNOWN_SERVER,
+    DialBackRequest,
+    ServerClock,
+    ServerReport,
+    ServerReportRequest,
+)
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.status.port import FederationPort
+from proconsul.raft.node import RaftNode
+from proconsul.rpc import methods
+from proconsul.rpc.dialer import Destination, HopError
+from proconsul.rpc.routing.cross_dc import CROSS_DC_SERVERS_MAX
+from proconsul.rpc.table import Call, Cost, Endpoint, Method
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.server.context import ServerContext
+from proconsul.server.operator.status import RaftViews
+from proconsul.server.replication.replicator import Replicator
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.defaults import STATUS_S
+
+FRESH_S = 1.0
+PROBES_PER_S_MAX = 25
+"""Each probe is a TLS handshake, so a large federation is probed less often."""
+
+
+class ReportRelay:
+    """Answers with this server's report, or fetches that of the requested server."""
+
+    def __init__(self, context: ServerContext, router: Router, routes: ServerRoutes) -> None:
+        self._identity, self._router, self._routes = context.config.identity, router, routes
+
+    async def answer(
+        self,
+        method: Method[ServerReportRequest, ServerReport],
+        own: SingleFlight[ServerReport],
+        request: ServerReportRequest,
+        call: Call,
+    ) -> ServerReport:
+        here, node = self._identity.datacenter, self._identity.node_name
+        if not call.authorizer.operator_read():
+            raise PermissionDeniedError(f'the token needs operator = "read" in {here}')
+        if request.datacenter == here and request.node in {"", node}:
+            return await own
+        if request.forwarded:
+            raise DomainError(f"{UNKNOWN_SERVER}: {node} in {here} now has its address")
+        deadline = asyncio.get_running_loop().time() + STATUS_S + 1
+        *first, last = self._candidates(request)
+        for server in first:
+            try:
+                return await self._ask(server, method, request.token, deadline)
+            except HopError:
+                self._routes.failed_server(server)
+        return await self._ask(last, method, request.token, deadline)
+
+    def _candidates(self, request: ServerReportRequest) -> list[Destination]:
+        """Returns at least one server, or raises `ProconsulError`."""
+        if (silence := self._routes.outages.error(request.datacenter)) is not None:
+            raise silence
+        known = self._router.servers(request.datacenter)
+        named = [server for server in known if request.node in {"", server.node}]
+        if not named:
+            raise DomainError(f"{UNKNOWN_SERVER} in {request.datacenter}")
+        reporting = [server.destination for server in named if server.is_proconsul]
+        if not reporting:
+            raise DomainError(f"{named[0].node} runs Consul {named[0].build}, and {CANNOT_REPORT}")
+        return reporting[:CROSS_DC_SERVERS_MAX]
+
+    async def _ask(
+        self,
+        to: Destination,
+        method: Method[ServerReportRequest, ServerReport],
+        token: str,
+        deadline: float,
+    ) -> ServerReport:
+        if to.datacenter != self._identity.datacenter and self._routes.is_local_token(token):
+            token = ""
+        request = ServerReportRequest(
+            datacenter=to.datacenter, node=to.node, forwarded=True, token=token
+        )
+        return decode(
+            await self._routes.send(to, method.name, encode(request), deadline), ServerReport
+        )
+
+
+def reports(
+    context: ServerContext,
+    relay: ReportRelay,
+    port: FederationPort,
+    replicators: Mapping[str, Replicator],
+    raft: RaftNode,
+    views: RaftViews,
+    snapshots: ScheduledSnapshots,
+) -> Subsystem:
+    """Returns the endpoints. The code that makes the reports is loaded with the first request."""
+
+    async def make_probe_report() -> ServerReport:
+        from proconsul.federation.status import documents
+
+        running = {} if context.config.identity.is_primary else replicators
+        found = await documents.probe_report(port, running)
+        probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
+        probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
+        return documents.encoded(found)
+
+    async def make_details() -> ServerReport:
+        from proconsul.federation.status import documents
+
+        return documents.encoded(await documents.details(context, raft, views, snapshots.report()))
+
+    async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:  # noqa: ASYNC124 - as all handlers
+        return ServerClock(port.node, context.unix_ns() / 1e9)
+
+    async def dial_back(request: DialBackRequest, _call: Call) -> str:
+        return await port.dial_back(request.source_datacenter, request.source_node)
+
+    probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
+    details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
+    shared = {
+        methods.INTERNAL_FEDERATION_SURVEY: probe_report,
+        methods.INTERNAL_SERVER_DETAILS: details,
+    }
+    return Subsystem(
+        [
+            *(
+                Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
+                for method, own in shared.items()
+            ),
+            # These have to work while tokens do not, and reveal no addresses.
+            Endpoint(methods.STATUS_CLOCK, Cost.POINT, clock, needs_token=False),
+            Endpoint(methods.STATUS_DIAL_BACK, Cost.EVERYBODY, dial_back, needs_token=False),
+        ]
+    )

@@ -1,0 +1,56 @@
+"""The endpoints of the history, which Consul does not have. They work without a leader."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from proconsul.acl.resolver import TokenResolver
+from proconsul.domain.federation import history as h
+from proconsul.domain.federation.states import ServerReport
+from proconsul.domain.golang.json import to_json
+from proconsul.federation.status.endpoints import ReportRelay
+from proconsul.federation.status.history.recorder import SAMPLE_S, Recorder
+from proconsul.federation.status.history.service_names import ServiceNames
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.steps import filter_rows
+
+
+def history(
+    context: ServerContext,
+    relay: ReportRelay,
+    tokens: TokenResolver,
+    recorder: Recorder,
+    names: ServiceNames,
+) -> Subsystem:
+    """Returns the endpoints, and the loops that every server runs."""
+
+    async def make_report() -> ServerReport:  # noqa: ASYNC124 - it runs as a task
+        return ServerReport(to_json(recorder.report()).decode())
+
+    async def last_known(request: h.LastKnownRequest, _call: Call) -> h.LastKnown:
+        """Filters the names as their own datacenter would. The list of datacenters needs no permission."""
+        visible = None
+        if (found := names.lists.get(request.about)) is not None:
+            authorizer = await tokens.resolve_in(
+                request.about, request.token, default_allow=found.default_allow
+            )
+            visible = await run_steps(
+                filter_rows(found.lines.splitlines(), authorizer.service_read)
+            )
+        return h.LastKnown(dict(recorder.last_seen), visible)
+
+    report = SingleFlight.of_task("history", make_report, context.spawn, SAMPLE_S)
+    method = methods.FEDERATION_HISTORY
+    return Subsystem(
+        [
+            Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, report)),
+            Endpoint(methods.FEDERATION_LAST_KNOWN, Cost.ROWS, last_known),
+            Endpoint(methods.FEDERATION_SERVICE_NAMES, Cost.ROWS, names.respond),
+        ],
+        loops={"history": recorder.run, "service-names": names.run},
+    )

@@ -1,0 +1,195 @@
+"""Records how links, the leader, servers and gateways change, as this server sees them.
+
+Every server runs it, with or without a leader. It samples states and writes only their changes, so a
+flapping link costs at most one write per sample. It does not diagnose: `federation.status.collector` does
+that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from msgspec import field
+
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.base import GoStruct
+from proconsul.domain.federation import history as h
+from proconsul.federation.status.history.files import HistoryFile
+from proconsul.rpc.routing.outages import SERVERS_MAX
+from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.network import ServerNetwork
+from proconsul.server.routes import ServerRoutes
+
+SAMPLE_S = 1.0
+PING_INTERVAL_S, FAILING_INTERVAL_S = 10.0, 3.0
+PING_TIMEOUT_S = 3.0
+GRACE_S = 15.0
+"""For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
+FORGET_S = 72 * 3600.0
+"""How long a datacenter is kept that only the file knows. Gossip keeps failed servers for as long."""
+MEMBERS_MAX = 16
+"""The limit for the servers, and for the gateways of each datacenter."""
+NAME_CHARS_MAX = 128
+
+
+class Saved(GoStruct, frozen=True):
+    changes: list[h.Change] = field(default_factory=list)
+    last_seen: dict[str, h.UnixSeconds] = field(default_factory=dict)
+
+
+class Recorder:
+    """One server's history."""
+
+    def __init__(
+        self, context: ServerContext, network: ServerNetwork, routes: ServerRoutes
+    ) -> None:
+        self._context, self._network, self._routes = context, network, routes
+        self._here, self._node = context.datacenter, context.config.identity.node_name
+        self._file = HistoryFile(context.config.data_dir, "events.json", Saved)
+        self._clock = asyncio.get_running_loop().time
+        self._changes: list[h.Change] = []
+        self._states: dict[h.Track, tuple[str, str] | None] = {}
+        """State and detail of the live tracks. None if it was not observed since the start."""
+        self._links: dict[str, bool] = {}
+        self._unconfirmed: set[str] = set()
+        """The datacenters of the file that neither gossip nor the state has named since the start."""
+        self.last_seen: dict[str, float] = {}
+        """When each other datacenter last responded, in Unix seconds."""
+
+    def report(self) -> h.ServerHistory:
+        """Returns the history. Its promotions come from the replicated state."""
+        promotions = [
+            h.Change(
+                row.at_ns / 1e9,
+                row.primary,
+                h.PRIMARY,
+                row.previous,
+                h.WORKS,
+                "forced" if row.forced else "planned",
+            )
+            for row in self._context.roles.current.history
+        ]
+        servers = self._network.gossip.lan_servers() or ()
+        others = [
+            server.node for server in servers if server.is_proconsul and self._is_alive(server)
+        ]
+        return h.ServerHistory(
+            self._node,
+            sorted(set(others) - {self._node}),
+            self._changes,
+            promotions,
+            self.last_seen,
+        )
+
+    def datacenters(self) -> list[str]:
+        """Returns the other datacenters. Those that have responded come first: gossip may invent others."""
+        states = {state.datacenter for state in self._context.store.federation.all().value}
+        known = states.union(self._network.router.datacenters())
+        oldest_s = self._unix_s() - FORGET_S
+        self._unconfirmed = {
+            name for name in self._unconfirmed - known if self.last_seen.get(name, 0) > oldest_s
+        }
+        names = (known | self._unconfirmed) - {self._here} - self._context.roles.current.removed
+        ranked = sorted(names, key=lambda n: (n not in self.last_seen, n not in states, n))
+        return ranked[: h.DATACENTERS_MAX]
+
+    def reaches(self, datacenter: str) -> bool:
+        """Returns True if the datacenter has answered the last ping."""
+        return self._links.get(datacenter, False)
+
+    async def run(self) -> None:
+        """Loads the file, and records until it is cancelled."""
+        if not self._changes:
+            await self._load()
+        started, probes = self._clock(), dict[str, asyncio.Task[None]]()
+        async with TaskScope("links") as scope:
+            while True:
+                names = set(self.datacenters())
+                for name in names - probes.keys():
+                    probes[name] = scope.spawn(name, self._probe_link(name))
+                for name in probes.keys() - names:
+                    probes.pop(name).cancel()
+                    self._links.pop(name, None)
+                for name in self.last_seen.keys() - names:
+                    del self.last_seen[name]
+                self._sample(names, is_starting=self._clock() - started < GRACE_S)
+                await self._file.save(Saved(self._changes, self.last_seen))
+                await asyncio.sleep(SAMPLE_S)
+
+    async def _load(self) -> None:
+        saved = await self._file.load() or Saved()
+        self.last_seen.update(saved.last_seen)
+        self._unconfirmed = set(saved.last_seen)
+        latest = {change.track: change.state for change in saved.changes if change.kind != h.START}
+        self._states = {track: None for track, state in latest.items() if state != h.REMOVED}
+        start = h.Change(self._unix_s(), self._here, h.START, self._node, h.WORKS)
+        self._changes = [*saved.changes, start]
+
+    def _sample(self, datacenters: set[str], *, is_starting: bool) -> None:
+        has_state = self._routes.heard_from_leader()
+        found = dict(self._gateways(datacenters) if has_state else ())
+        found.update(((self._here, h.LINK, name), works) for name, works in self._links.items())
+        for server in (self._network.gossip.lan_servers() or ())[:MEMBERS_MAX]:
+            found[self._here, h.SERVER, server.node] = self._is_alive(server)
+        states = {track: (h.WORKS if works else h.FAILS, "") for track, works in found.items()}
+        leader, leadership = self._routes.leader(), (self._here, h.LEADER, "")
+        if leader is None and (self._states.get(leadership) or not is_starting):
+            states[leadership] = h.FAILS, ""
+        elif leader is not None and leader.node:
+            states[leadership] = h.WORKS, leader.node
+        for track, state in self._states.items():
+            is_pending = track == leadership or (track[1] == h.LINK and track[2] in datacenters)
+            if not is_pending and has_state and (state or not is_starting):
+                states.setdefault(track, (h.REMOVED, ""))
+        self._record(states)
+
+    def _record(self, states: dict[h.Track, tuple[str, str]]) -> None:
+        changed = {track: new for track, new in states.items() if self._states.get(track) != new}
+        if not changed:
+            return
+        live = (self._states | changed).items()
+        self._states = {track: state for track, state in live if state != (h.REMOVED, "")}
+        added = [h.Change(self._unix_s(), *track, *state) for track, state in changed.items()]
+        self._changes = h.trim([*self._changes, *added], self._states)
+        self._file.is_outdated = True
+
+    def _gateways(self, datacenters: set[str]) -> Iterator[tuple[h.Track, bool]]:
+        """Yields ours from the catalog, and the others as their datacenters have published them."""
+        store = self._context.store
+        lists = {state.datacenter: state.mesh_gateways for state in store.federation.all().value}
+        lists[self._here] = store.catalog.mesh_gateways().value
+        for name in (self._here, *datacenters):
+            for row in (lists.get(name) or ())[:MEMBERS_MAX]:
+                subject = f"{row.node.node}/{row.service.id}"[:NAME_CHARS_MAX]
+                track = name, h.GATEWAY, subject
+                if track in self._states or not row.is_critical:  # new checks begin as critical
+                    yield track, not row.is_critical
+
+    def _is_alive(self, server: ServerMeta) -> bool:
+        member = self._network.gossip.lan.member(server.name)
+        return member is not None and member.status.name == "ALIVE"
+
+    async def _probe_link(self, name: str) -> None:
+        """Pings one server. The link fails if neither that one nor a second round to several responds."""
+        started, outages = self._clock(), self._routes.outages
+        while True:
+            works = await self._responds(name, 1) or await self._responds(name, SERVERS_MAX)
+            if works:
+                self.last_seen[name] = self._unix_s()
+            if works or name in self._links or self._clock() - started > GRACE_S:
+                self._links[name] = works
+            due = self._clock() + (PING_INTERVAL_S if works else FAILING_INTERVAL_S)
+            while self._clock() < due:
+                await asyncio.sleep(SAMPLE_S)
+                if works and outages.error(name):  # other calls have noticed a failure
+                    break
+
+    async def _responds(self, datacenter: str, servers_max: int) -> bool:
+        servers = self._routes.servers(datacenter)[:servers_max]
+        ping, deadline = self._network.connections.is_responsive, self._clock() + PING_TIMEOUT_S
+        return any(await run_concurrently("pings", (ping(to, deadline) for to in servers)))
+
+    def _unix_s(self) -> float:
+        return round(self._context.unix_ns() / 1e9, 3)

@@ -1,0 +1,171 @@
+"""Keeps the names of other datacenters' services, so that they can be shown as unknown during an outage.
+
+The primary is the hub, as for federation states: the leader of a secondary sends its list to the primary's
+servers, and every server fetches the lists whose digests differ. So the replication token goes only to the
+primary, which needs no token itself. Other datacenters, such as those of Consul, are read without a token.
+The lists never decide where calls go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from proconsul.cluster.router import Router
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.history import NameExchange, NameList, NameUpdates
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.federation.status.history.files import HistoryFile
+from proconsul.federation.status.history.recorder import MEMBERS_MAX, Recorder
+from proconsul.rpc import methods
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Call
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.routes import ServerRoutes
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+EXCHANGE_S = 10.0
+PUBLIC_READ_S = 60.0
+"""A list that no exchange has confirmed for this long is read without a token."""
+READ_TIMEOUT_S = 10.0
+LIST_BYTES_MAX = 256 * 1024
+LISTS_PER_RESPONSE_MAX = 8
+_SIDECAR = "-sidecar-proxy"
+
+
+def name_list(names: Iterable[str], *, default_allow: bool, is_public: bool = False) -> NameList:
+    """Returns the names without those of sidecars, sorted, and cut off at `LIST_BYTES_MAX`."""
+    known = set(names)
+    shown = known - {name + _SIDECAR for name in known}
+    data = "".join(f"{name}\n" for name in sorted(shown) if name.isprintable()).encode()
+    data = data[: data.rfind(b"\n", 0, LIST_BYTES_MAX) + 1]
+    digest = hashlib.sha256(bytes((default_allow, is_public)) + data).hexdigest()[:16]
+    return NameList(data.decode(), digest, default_allow, is_public)
+
+
+class ServiceNames:
+    """One server's lists, by datacenter."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        router: Router,
+        routes: ServerRoutes,
+        exchange: RoleExchange,
+        recorder: Recorder,
+    ) -> None:
+        self._context, self._router, self._routes = context, router, routes
+        self._call, self._recorder = exchange.call, recorder
+        self._file = HistoryFile(context.config.data_dir, "services.json", dict[str, NameList])
+        self._clock = asyncio.get_running_loop().time
+        self._own_list, self._own_index = NameList(), 0
+        self._fresh_until: dict[str, float] = {}
+        self.lists: dict[str, NameList] = {}
+
+    async def respond(self, request: NameExchange, call: Call) -> NameUpdates:
+        """`Federation.ServiceNames`. A token with `acl:write` could give itself access to all these names."""
+        if not call.authorizer.acl_write():
+            raise PermissionDeniedError('the token needs acl = "write"')
+        if not self._context.config.identity.is_primary or not self._routes.heard_from_leader():
+            raise DomainError("this server does not have the state of the primary datacenter")
+        source = request.source_datacenter
+        if request.own is not None:
+            self._keep(source, request.own)
+        self._confirm({source: request.digests.get(source, "")})
+        lists = {self._context.datacenter: self._own(), **self.lists}
+        digests = {name: found.digest for name, found in lists.items() if not found.is_public}
+        differing = [n for n in digests if n != source and request.digests.get(n) != digests[n]]
+        return NameUpdates(digests, {n: lists[n] for n in differing[:LISTS_PER_RESPONSE_MAX]})
+
+    async def run(self) -> None:
+        """Loads the file, and keeps the lists current until it is cancelled."""
+        self.lists = (await self._file.load() or {}) | self.lists
+        while True:
+            await asyncio.sleep(EXCHANGE_S)
+            if not self._routes.heard_from_leader():
+                continue
+            names = self._recorder.datacenters()
+            self._fresh_until = {name: self._fresh_until.get(name, 0.0) for name in names}
+            for name in self.lists.keys() - names:
+                del self.lists[name]
+                self._file.is_outdated = True
+            await run_concurrently("exchange", map(self._exchange, self._hubs()))
+            for name in filter(self._needs_public_read, names):
+                await self._read_public(name)
+            await self._file.save(self.lists)
+
+    def _own(self) -> NameList:
+        store, acl = self._context.store, self._context.config.acl
+        if (index := store.catalog.version().index) != self._own_index:
+            names = (next(iter(of.values())) for of in store.tables.service_names.values() if of)
+            self._own_list = name_list(names, default_allow=acl.allows_by_default)
+            self._own_index = index
+        return self._own_list
+
+    def _hubs(self) -> list[Destination]:
+        """Returns the primary's servers to call: all for the leader, one for a follower."""
+        config = self._context.config
+        primary = config.identity.primary_datacenter
+        lacks_token = config.acl.enabled and not config.replication_token()
+        if lacks_token or not self._recorder.reaches(primary):
+            return []
+        hubs = [
+            server.destination for server in self._router.servers(primary) if server.is_proconsul
+        ]
+        return hubs[: MEMBERS_MAX if self._context.is_leader else 1]
+
+    async def _exchange(self, hub: Destination) -> None:
+        here, own, method = self._context.datacenter, self._own(), methods.FEDERATION_SERVICE_NAMES
+        digests = {name: found.digest for name, found in (self.lists | {here: own}).items()}
+        request = NameExchange(self._context.config.replication_token(), here, digests)
+        try:
+            updates = await self._call(hub, method, request)
+            for name, found in updates.lists.items():
+                self._keep(name, found)
+            self._confirm(updates.digests)
+            if self._context.is_leader and updates.digests.get(here) != own.digest:
+                await self._call(hub, method, replace(request, own=own, digests=updates.digests))
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to exchange service names: server=%s error=%s", hub.node, error)
+
+    def _needs_public_read(self, name: str) -> bool:
+        """A list that ACLs may have filtered never replaces a complete one."""
+        known = self.lists.get(name)
+        if known and not known.is_public and self._context.config.acl.enabled:
+            return False
+        return self._recorder.reaches(name) and self._clock() >= self._fresh_until[name]
+
+    async def _read_public(self, name: str) -> None:
+        self._fresh_until[name], before = self._clock() + PUBLIC_READ_S, self.lists.get(name)
+        request = DCSpecificRequest(datacenter=name, allow_stale=True)
+        try:
+            async with asyncio.timeout(READ_TIMEOUT_S):
+                response = await self._context.call(methods.CATALOG_LIST_SERVICES, request)
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to read service names: datacenter=%s error=%s", name, error)
+            return
+        if self.lists.get(name) is before:
+            allows = self._context.config.acl.allows_by_default
+            self._keep(
+                name, name_list(response.services or (), default_allow=allows, is_public=True)
+            )
+
+    def _keep(self, name: str, found: NameList) -> None:
+        if len(found.lines) > LIST_BYTES_MAX:
+            raise DomainError(f"a list of service names may have {LIST_BYTES_MAX} bytes")
+        if found != self.lists.get(name) and name in self._recorder.datacenters():
+            self.lists[name], self._file.is_outdated = found, True
+            self._confirm({name: found.digest})
+
+    def _confirm(self, digests: dict[str, str]) -> None:
+        for name, found in self.lists.items():
+            if digests.get(name) == found.digest:
+                self._fresh_until[name] = self._clock() + PUBLIC_READ_S

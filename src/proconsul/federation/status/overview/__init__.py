@@ -1,0 +1,1 @@
+"""Combines the reports of all datacenters. docs/reference/federation-api.md describes the results."""

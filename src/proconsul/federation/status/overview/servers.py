@@ -1,0 +1,140 @@
+"""Collects the overview of a datacenter's servers.
+
+Members and autopilot come from calls that Consul answers, too. Each server of proconsul adds its details.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from msgspec.structs import replace
+
+from proconsul.domain.federation.states import CANNOT_REPORT
+from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
+from proconsul.domain.operator.types import RaftServer
+from proconsul.federation.status.collector import SERVERS_MAX
+from proconsul.federation.status.overview.advice import advise
+from proconsul.federation.status.overview.client import ProbeClient, ProbeResult, leader_of
+from proconsul.federation.status.overview.findings import Freshness, Problem, State, worst
+from proconsul.federation.status.overview.server_rows import (
+    Advice,
+    AutopilotRow,
+    HealthRow,
+    Overview,
+    ServerRow,
+    Severity,
+)
+from proconsul.federation.status.reports import ServerDetails
+from proconsul.federation.status.rows import rfc3339
+from proconsul.rpc import methods
+from proconsul.runtime.scope import run_concurrently
+
+_STATES = {
+    Severity.CRITICAL: State.FAILS,
+    Severity.WARNING: State.DEGRADED,
+    Severity.NOTE: State.WORKS,
+}
+
+
+class ServerOverviews:
+    """The overviews for one token. `wall` returns Unix seconds."""
+
+    def __init__(self, client: ProbeClient, wall: Callable[[], float] = time.time) -> None:
+        self._client, self._wall = client, wall
+        self._last: dict[str, tuple[float, Overview]] = {}
+        """Has only datacenters that have answered, so invented names cannot fill it."""
+
+    async def get(self, datacenter: str) -> Overview:
+        """Returns the present overview, or the last one with its age if the datacenter is silent."""
+        peers = await self._client.peers(datacenter)
+        if peers.problem:
+            # A server that has seen no leader since its start refuses even stale reads.
+            details = (await self._client.details(datacenter, "")).value
+            if details is None:
+                return self._last_known(datacenter, peers.problem)
+            peers = ProbeResult(details.peers[:SERVERS_MAX])
+        overview = await self._collect(datacenter, peers.value or [])
+        rows = sorted(overview.servers, key=lambda row: not row.leader)
+        snapshots = next((row.snapshots for row in rows if row.snapshots), None)
+        overview = replace(overview, snapshots=snapshots)
+        advice = advise(overview)
+        state = worst(_STATES[item.severity] for item in advice)
+        overview = replace(overview, state=state, advice=advice)
+        self._last[datacenter] = self._wall(), overview
+        return overview
+
+    async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
+        calls: list[Coroutine[Any, Any, Any]] = [
+            self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter, stale=False),
+            self._client.read(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter),
+            *(self._client.details(datacenter, peer.node) for peer in peers),
+        ]
+        health, settings, *details = await run_concurrently("server-overview", calls)
+        voters = sum(peer.voter for peer in peers)
+        has_health = health.value and health.value.servers  # a new leader needs a moment
+        return Overview(
+            datacenter,
+            seen_at=rfc3339(self._wall()),
+            age_seconds=0,
+            leader=leader_of(peers),
+            voters=voters,
+            quorum=voters // 2 + 1,
+            failure_tolerance=health.value.failure_tolerance if has_health else None,
+            autopilot=AutopilotRow.of(settings.value) if settings.value else None,
+            servers=[
+                _server(peer, health.value.of(peer.id) if has_health else None, own)
+                for peer, own in sorted(
+                    zip(peers, details, strict=True), key=lambda pair: pair[0].node
+                )
+            ],
+        )
+
+    def _last_known(self, datacenter: str, problem: Problem) -> Overview:
+        if problem.view is Freshness.DENIED:
+            self._last.pop(datacenter, None)
+        seen_at, last = self._last.get(datacenter, (0.0, Overview(datacenter)))
+        return replace(
+            last,
+            state=State.UNKNOWN,
+            view=problem.view,
+            age_seconds=max(0, int(self._wall() - seen_at)) if seen_at else None,
+            advice=[Advice(Severity.CRITICAL, problem.cause, problem.reason, problem.remedy)],
+            servers=[replace(server, state=State.UNKNOWN) for server in last.servers],
+        )
+
+
+def _server(
+    peer: RaftServer, health: ServerHealth | None, reply: ProbeResult[ServerDetails]
+) -> ServerRow:
+    state, problem = _state(health, reply.problem), reply.problem
+    row = ServerRow(
+        peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem
+    )
+    if health:
+        # proconsul announces a version of Consul in gossip, so that number alone would mislead.
+        is_consul = problem is not None and CANNOT_REPORT in problem.reason
+        version = f"Consul {health.version}" if is_consul else ""
+        row = replace(row, health=HealthRow.of(health), version=version)
+    if own := reply.value:
+        version = f"proconsul {own.version}"
+        row = replace(
+            row,
+            version=version,
+            raft=own.raft,
+            disk=own.disk,
+            metrics=own.metrics,
+            snapshots=own.snapshots,
+        )
+    return row
+
+
+def _state(health: ServerHealth | None, problem: Problem | None) -> State:
+    if problem and problem.view is Freshness.UNREACHABLE:  # but the leader may still reach it
+        return State.DEGRADED if health and health.healthy else State.FAILS
+    if health is None:
+        return State.UNKNOWN if problem else State.WORKS
+    if problem and health.serf_status != SERF_ALIVE:
+        return State.FAILS
+    return State.WORKS if health.healthy else State.DEGRADED

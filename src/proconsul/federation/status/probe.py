@@ -1,0 +1,258 @@
+"""The single probes that `federation.status.collector` makes, each with its own deadline."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.base import decode, encode
+from proconsul.domain.federation.gateway_banner import BANNER_NODE, Banner, banner_node_at
+from proconsul.domain.federation.server_names import server_name
+from proconsul.domain.federation.states import DialBackRequest, ServerClock
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.status.causes import Cause, Failure, failure_of
+from proconsul.federation.transport.dialer import TlsConnect
+from proconsul.federation.transport.locator import Gateway
+from proconsul.net import tcp, trust
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.rpc import methods
+from proconsul.rpc.client.connection import RpcClientStream
+from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError, RemoteError
+
+if TYPE_CHECKING:
+    from proconsul.net.stream import Stream
+
+PROBE_S = 3.0
+"""Time limit of one probe, including connection and TLS."""
+SILENT_S = 1.0
+"""The same for a datacenter that is known to be silent. It is probed only to learn which hop fails."""
+HEDGE_S = 2.1
+"""When a ping is sent again. By then Envoy has ejected a silent gateway (`REMOTE_CONNECT_TIMEOUT_S`)."""
+PROBES_MAX = 32
+"""How many probes run at the same time, so that a report does not open too many connections."""
+GATEWAYS_MAX = 16
+"""The limit for one datacenter in a report."""
+
+_EMPTY_MAP = b"\x80"
+
+
+class ProbeOutcome(Struct, frozen=True):
+    """The result of a probe: the round-trip time of `Status.Ping` in seconds, or a failure."""
+
+    failure: Failure | None = None
+    round_trip_s: float | None = None
+    peer: PeerInfo | None = None
+    clock_ahead_s: float = 0.0
+    """How far the server's clock is ahead of ours; 0 if that is not known."""
+    banner: Banner | None = None
+    """What the last gateway on the route has said itself."""
+
+    @property
+    def is_ok(self) -> bool:
+        return self.failure is None
+
+    def as_json(self) -> dict[str, Any]:
+        """Returns the fields that describe the result in a row of the report."""
+        out: dict[str, Any] = {
+            "Reachable": self.is_ok,
+            "RoundTripMS": milliseconds(self.round_trip_s),
+        }
+        if self.failure is not None:
+            out |= self.failure.as_json()
+        if (peer := self.peer) is not None:
+            out["Peer"] = {
+                "Address": host_port(peer.address),
+                "ServerName": peer.server_name or "",
+                "Names": list(peer.dns_names),
+                "ALPN": peer.alpn or "",
+            }
+        return out
+
+
+class FederationProber:
+    """Makes the probes of one report: at most `PROBES_MAX` concurrently, and none after `deadline`."""
+
+    def __init__(
+        self,
+        domain: str,
+        dialer: Dialer,
+        connect: TlsConnect | None,
+        deadline: float,
+        is_silent: Callable[[str], bool],
+    ) -> None:
+        """`is_silent(datacenter)` returns True if calls to it are not sent at present."""
+        self._domain, self._dialer, self._connect = domain, dialer, connect
+        self._deadline, self._is_silent = deadline, is_silent
+        self._slots = asyncio.Semaphore(PROBES_MAX)
+
+    async def server(self, to: Destination, *, reads_clock: bool = False) -> ProbeOutcome:
+        """Pings one server over the route of normal calls."""
+        dial = partial(self._dialer.dial, to, Purpose.RPC_SINGLE)
+        return await self._ping(
+            dial, self._timeout_s(to.datacenter), to.datacenter if reads_clock else ""
+        )
+
+    async def gateway(self, gateway: Gateway, datacenter: str, node: str = "") -> ProbeOutcome:
+        """Pings a server of `datacenter` through this gateway only, and asks for the banner there."""
+        calls: list[Coroutine[Any, Any, Any]] = [
+            self.ping_through(gateway, datacenter, node),
+            self._banner(gateway, datacenter),
+        ]
+        outcome: ProbeOutcome
+        outcome, banner = await run_concurrently("federation-status", calls)
+        return replace(outcome, banner=banner)
+
+    async def ping_through(
+        self, gateway: Gateway, datacenter: str, node: str = "", *, is_brief: bool = False
+    ) -> ProbeOutcome:
+        """Pings `node`, or any server. `is_brief` is for a probe that the firewall probably drops."""
+        timeout_s = min(self._timeout_s(datacenter), PROBE_S / 2 if is_brief else PROBE_S)
+        return await self._ping(partial(self._dial, gateway, datacenter, node), timeout_s)
+
+    async def unreached(
+        self, gateway: Gateway, datacenter: str, remote: Sequence[tuple[str, int]]
+    ) -> list[tuple[str, int]]:
+        """Returns the WAN addresses from which our gateway gets no banner, although others send one."""
+        calls = [self._banner(gateway, datacenter, banner_node_at(*address)) for address in remote]
+        banners = await run_concurrently("federation-status", calls)
+        if not any(banners) or asyncio.get_running_loop().time() >= self._deadline:
+            return []
+        return [address for address, banner in zip(remote, banners, strict=True) if not banner]
+
+    async def dial_back(
+        self, gateway: Gateway, datacenter: str, node: str, our_datacenter: str, our_node: str
+    ) -> Cause | None:
+        """Returns why `node` cannot connect to us. None means that it can, or is too old to try."""
+        request = encode(DialBackRequest(our_datacenter, our_node))
+        try:
+            async with asyncio.timeout_at(self._deadline), self._slots:
+                stream = await self._dial(gateway, datacenter, node, self._deadline)
+                try:
+                    client = RpcClientStream(cast(PushStream, stream))
+                    cause = decode(await client.call(methods.STATUS_DIAL_BACK.name, request), str)
+                finally:
+                    stream.abort()
+            return Cause(cause) if cause else None
+        except RemoteError:
+            return None
+        except (ProconsulError, TimeoutError, ValueError):
+            return Cause.RPC
+
+    async def _dial(self, gateway: Gateway, datacenter: str, node: str, until: float) -> Stream:
+        assert self._connect is not None, "there are no gateways without federation"
+        name = server_name(datacenter, self._domain, node)
+        return await self._connect(gateway.address, name, Purpose.RPC_SINGLE.alpn, until)
+
+    async def _banner(
+        self, gateway: Gateway, datacenter: str, node: str = BANNER_NODE
+    ) -> Banner | None:
+        async with self._slots:
+            until = self._until(
+                min(PROBE_S, 2 * self._timeout_s(datacenter))
+            )  # it decides the cause
+            try:
+                async with asyncio.timeout_at(until):
+                    stream = await tcp.connect(gateway.address, until)
+                    try:
+                        await stream.write(
+                            _client_hello(server_name(datacenter, self._domain, node))
+                        )
+                        return Banner(bytes(await stream.read()).decode())
+                    finally:
+                        stream.abort()
+            except (ProconsulError, OSError, ValueError):
+                return None
+
+    async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, ProbeOutcome]:
+        """Makes `call(deadline)`. Returns its response ("" after a failure), and how long it took."""
+        async with self._slots:
+            until = self._until(PROBE_S)
+            started = time.perf_counter()
+            try:
+                async with asyncio.timeout_at(until):
+                    response = await call(until)
+            except (ProconsulError, TimeoutError) as error:
+                return "", ProbeOutcome(failure_of(error))
+            return response, ProbeOutcome(None, time.perf_counter() - started)
+
+    async def _ping(
+        self, dial: Callable[[float], Awaitable[Stream]], timeout_s: float, clock_of: str = ""
+    ) -> ProbeOutcome:
+        """Hedges a late ping with a second connection, and returns the first one's failure if both fail.
+
+        Lost packets, or one dead gateway among several, can use up the time of a single connection.
+        """
+        async with self._slots, TaskScope("ping") as scope:
+            attempt = partial(_ping_once, dial, self._until(timeout_s), clock_of)
+            first: asyncio.Task[ProbeOutcome] = scope.spawn("first", attempt())
+            await scope.ended(HEDGE_S)
+            if not first.done():
+                second: asyncio.Task[ProbeOutcome] = scope.spawn("second", attempt())
+                for finished in asyncio.as_completed([first, second]):
+                    if (outcome := await finished).is_ok:
+                        return outcome
+            return await first
+
+    def _timeout_s(self, datacenter: str) -> float:
+        return SILENT_S if self._is_silent(datacenter) else PROBE_S
+
+    def _until(self, timeout_s: float) -> float:
+        return min(self._deadline, asyncio.get_running_loop().time() + timeout_s)
+
+
+async def _ping_once(
+    dial: Callable[[float], Awaitable[Stream]], until: float, clock_of: str
+) -> ProbeOutcome:
+    stream: Stream | None = None
+    try:
+        # Slightly later than `until`, because the dialer's own error says more than a timeout.
+        async with asyncio.timeout_at(until + 0.5):
+            stream = await dial(until)
+            started = time.perf_counter()
+            client = RpcClientStream(cast(PushStream, stream))
+            await client.call("Status.Ping", _EMPTY_MAP)
+            round_trip_s = time.perf_counter() - started
+        ahead_s = await _clock_ahead_s(client, clock_of, until + 0.5) if clock_of else 0.0
+        return ProbeOutcome(None, round_trip_s, stream.peer, ahead_s)
+    except (ProconsulError, TimeoutError) as error:
+        return ProbeOutcome(failure_of(error))
+    finally:
+        if stream is not None:
+            stream.abort()
+
+
+async def _clock_ahead_s(
+    client: RpcClientStream[PushStream], datacenter: str, until: float
+) -> float:
+    """Cristian's algorithm: the error is at most half of the round trip."""
+    request, sent_at = encode(DCSpecificRequest(datacenter=datacenter)), time.time()
+    try:
+        async with asyncio.timeout_at(until):
+            clock = decode(await client.call(methods.STATUS_CLOCK.name, request), ServerClock)
+    except (ProconsulError, TimeoutError):  # older servers lack the method
+        return 0.0
+    return clock.unix_s - (sent_at + time.time()) / 2
+
+
+def _client_hello(name: str) -> bytes:
+    outgoing = ssl.MemoryBIO()
+    tls = trust.client_context(()).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=name)
+    with suppress(ssl.SSLWantReadError):
+        tls.do_handshake()
+    return outgoing.read()
+
+
+def milliseconds(seconds: float | None) -> float | None:
+    """Rounds to three decimal places."""
+    return None if seconds is None else round(seconds * 1000, 3)

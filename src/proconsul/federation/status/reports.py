@@ -1,0 +1,172 @@
+"""What a server reports to agents: its probes of the federation, and details about itself.
+
+`Status` reads the JSON of `federation.status.collector`. Agents and servers may differ in version, so a new
+field needs a default. The responses of the HTTP API are made from these types in
+`federation/status/overview`.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct, field
+
+from proconsul.domain.operator.types import RaftServer
+
+
+class ReportRecord(Struct, frozen=True, rename="pascal"):
+    """A part of a report, whose JSON has Consul's style of names."""
+
+
+class Peer(ReportRecord, frozen=True):
+    """The other end of a connection that worked. `address` may be a gateway's."""
+
+    address: str
+    server_name: str = ""
+    """The name that was sent as SNI; empty exactly if the connection has no TLS."""
+    names: tuple[str, ...] = ()
+    alpn: str = field(default="", name="ALPN")
+
+
+class Probe(ReportRecord, frozen=True):
+    """The outcome of a call to a datacenter, to one server, or through one gateway."""
+
+    reachable: bool = False
+    round_trip_ms: float | None = field(default=None, name="RoundTripMS")
+    peer: Peer | None = None
+    address: str = ""
+    gateway: str = ""
+    hop: str = ""
+    part: str = ""
+    cause: str = ""
+    reason: str = ""
+    remedy: str = ""
+    needed_name: str = ""
+    offered_names: tuple[str, ...] = ()
+    suspects: tuple[str, ...] = ()
+    fault: str = ""
+    inbound: bool = False
+    """True for a fault of the route back to the server that reports."""
+
+
+class ServerProbe(Probe, frozen=True):
+    node: str = ""
+
+
+class GatewayProbe(Probe, frozen=True):
+    source: str = "catalog"
+
+
+class DatacenterProbe(Probe, frozen=True):
+    datacenter: str = ""
+    servers: tuple[ServerProbe, ...] = ()
+    gateways: tuple[GatewayProbe, ...] = ()
+    remote_gateways: tuple[Probe, ...] = ()
+    problems: tuple[Probe, ...] = ()
+    """What stops calls although the servers are reachable."""
+
+    def outbound_faults(self) -> list[Probe]:
+        """Returns what stops calls towards the datacenter."""
+        return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
+
+    @property
+    def is_direct(self) -> bool:
+        """True if servers were reached without gateways. Only connections through gateways use ALPN."""
+        return any(server.peer and not server.peer.alpn for server in self.servers)
+
+    def local_gateways(self) -> list[GatewayProbe]:
+        """Returns the probes through the source's own gateways. It may have no route to the others."""
+        return [gateway for gateway in self.gateways if gateway.source == "catalog"]
+
+
+class Status(ReportRecord, frozen=True):
+    node: str
+    primary_datacenter: str
+    datacenters: tuple[DatacenterProbe, ...]
+
+    def towards(self, datacenter: str) -> DatacenterProbe | None:
+        """Returns None if the server does not know the datacenter."""
+        return next((row for row in self.datacenters if row.datacenter == datacenter), None)
+
+
+class RegisteredGateway(ReportRecord, frozen=True):
+    node: str
+    service_id: str
+    address: str
+    wan_address: str
+    failing_check: str = ""
+
+
+class ReplicaProgress(ReportRecord, frozen=True):
+    kind: str
+    running: bool
+    index: int = 0
+    lag_rows: int = 0
+    lag_indexes: int = 0
+    last_success: str | None = None
+    last_error: str = ""
+
+
+class ProbeReport(ReportRecord, frozen=True):
+    """The response of `Internal.FederationSurvey`. `gateways` are by datacenter."""
+
+    status: Status
+    gateways: dict[str, list[RegisteredGateway]]
+    replicas: tuple[ReplicaProgress, ...] = ()
+
+
+class RaftProgress(ReportRecord, frozen=True):
+    state: str
+    term: int
+    last_index: int
+    commit_index: int
+    applied_index: int
+    snapshot_index: int
+
+
+class Disk(ReportRecord, frozen=True):
+    """The file system of Raft's directory, and the space that this directory takes."""
+
+    total_bytes: int
+    free_bytes: int
+    raft_bytes: int
+
+
+class MetricSeries(ReportRecord, frozen=True):
+    name: str
+    unit: str
+    points: list[tuple[int, float]]
+    """Unix seconds and values, the oldest first."""
+
+
+class SavedSnapshot(ReportRecord, frozen=True):
+    """A verified snapshot. `location` is an S3 URL, or a path on `node`. `time` is RFC 3339."""
+
+    location: str
+    node: str
+    time: str
+    index: int
+    size_bytes: int
+
+
+class SnapshotsReport(ReportRecord, frozen=True):
+    """A server's schedule, and the last good snapshot of its datacenter."""
+
+    location: str
+    interval_seconds: int
+    retain: int
+    last: SavedSnapshot | None = None
+    age_seconds: int | None = None
+    failures: int = 0
+    """Consecutive attempts that failed. `reason` and `remedy` describe the last one."""
+    reason: str = ""
+    remedy: str = ""
+
+
+class ServerDetails(ReportRecord, frozen=True):
+    """The response of `Internal.ServerDetails`."""
+
+    version: str
+    peers: list[RaftServer]
+    raft: RaftProgress
+    disk: Disk | None = None
+    metrics: tuple[MetricSeries, ...] = ()
+    snapshots: SnapshotsReport | None = None

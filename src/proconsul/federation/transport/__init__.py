@@ -1,0 +1,1 @@
+"""Carries RPC and gossip to other datacenters, through mesh gateways or directly."""

@@ -1,0 +1,233 @@
+"""How a server reaches other datacenters through mesh gateways, and the loops that keep this up to date."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from proconsul.cluster.rate import Signal
+from proconsul.cluster.retry_join import Resolver
+from proconsul.domain.federation.server_names import is_server_name
+from proconsul.federation.transport.dialer import FederationDialer
+from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
+from proconsul.federation.transport.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
+from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.federation.transport.routed import RoutedDatacenters
+from proconsul.federation.transport.wan_transport import WanTransport
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.dialer import Destination
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scope import TaskScope
+from proconsul.util.address import host_port
+
+if TYPE_CHECKING:
+    from proconsul.gossip.transport import SocketTransport
+    from proconsul.net.stream import PushStream
+    from proconsul.net.tls_config import TlsContexts
+    from proconsul.rpc.client.direct_dialer import DirectDialer
+    from proconsul.rpc.client.pool import ConnectionPool
+    from proconsul.rpc.limits import ConnectionLimiter
+    from proconsul.server.context import ServerContext
+    from proconsul.server.gossip import ServerGossip
+
+log = logging.getLogger("proconsul.server")
+
+METRICS_S = 10.0
+APPLICANT_S = 15.0
+"""A datacenter that cannot join tries again several times within this time."""
+
+
+class Federation:
+    """Locator, dialer and WAN transport. `start` begins the loops."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        tls: TlsContexts,
+        direct: DirectDialer,
+        gossip: Callable[[], ServerGossip],
+    ) -> None:
+        """`gossip()` returns the server's pools. They are created later, since they need `wan_transport`."""
+        identity = context.config.identity
+        self._context, self._gossip = context, gossip
+        self.locator = GatewayLocator(
+            identity.datacenter, identity.primary_datacenter, random.Random()
+        )
+        self.routed = RoutedDatacenters(self.locator, self._has_host)
+        self.traffic = GatewayTraffic()
+        self.dialer = FederationDialer(
+            identity.datacenter,
+            identity.domain,
+            direct,
+            self.locator,
+            GatewayConnect(tls, self.traffic),
+            context.metrics,
+            self.routed,
+        )
+        self.transport: WanTransport | None = None
+        self.refresher: PrimaryGatewayRefresher | None = None
+        self.join_errors: dict[str, str] = {}
+        self._gossiped_at: dict[str, float] = {}
+        """When each datacenter last tried to join us. The names come from verified certificates."""
+        self._was_normal = False
+        self._greeter = Greeter(self._join)
+
+    def wan_transport(self, plain: SocketTransport) -> WanTransport:
+        """Returns the transport of the WAN pool. It uses `plain` within this datacenter."""
+        context, home = self._context, EventLoop()
+        self.transport = WanTransport(
+            plain,
+            context.datacenter,
+            self.dialer,
+            context.metrics,
+            lambda node: home.post(self._greet, node),
+            self.routed,
+        )
+        return self.transport
+
+    def start(
+        self,
+        scope: TaskScope,
+        connections: ConnectionPool,
+        limiter: ConnectionLimiter,
+    ) -> None:
+        """Starts the loops that every server runs.
+
+        `limiter` will allow more connections from the gateways, since many clients share them.
+        """
+        self.locator.on_change(lambda: self._way_changed(connections))
+        _ = scope.supervise("gateway-locator", lambda: self._follow_gateways(limiter))
+        _ = scope.supervise("federation-metrics", self._measure)
+        _ = scope.supervise("join-wan", self._join_wan)
+        _ = scope.supervise("greet", self._greeter.run)
+
+    def refresh_primary_gateways(
+        self, entries: Sequence[str], resolver: Resolver, interval_s: float, scope: TaskScope
+    ) -> None:
+        """Keeps the addresses of `primary_gateways` up to date. Called once, in a secondary."""
+        self.refresher = PrimaryGatewayRefresher(
+            entries, resolver, self.locator, interval_s, self._needs_help
+        )
+        _ = scope.supervise("primary-gateways", self.refresher.run)
+
+    def primary_changed(self) -> None:
+        """Makes the locator lead to the new primary."""
+        store = self._context.store
+        self.locator.primary = self._context.config.identity.primary_datacenter
+        self.locator.replication_succeeded()  # the failures were those of the former primary
+        self.locator.update(
+            store.federation.all().value, store.catalog.mesh_gateways().value or None
+        )
+
+    def _way_changed(self, connections: ConnectionPool) -> None:
+        """Closes the first connections to the primary as soon as this datacenter's own gateways are known."""
+        normal, identity = self.locator.in_normal_state, self._context.config.identity
+        if normal and not self._was_normal and not identity.is_primary:
+            connections.retire(identity.primary_datacenter)
+            if self.transport is not None:
+                self.transport.retire(identity.primary_datacenter)
+        self._was_normal = normal
+
+    def _needs_help(self) -> bool:
+        primary = self._context.config.identity.primary_datacenter
+        return not (self.locator.in_normal_state and self._gossip().wan_index.has_alive(primary))
+
+    def reconnected(self, to: Destination) -> None:
+        """Greets a server after its connection was lost and restored, since it may have restarted."""
+        if to.datacenter != self._context.datacenter:
+            self._greet(f"{to.node}.{to.datacenter}")
+
+    def _greet(self, node: str) -> None:
+        wan = self._gossip().wan
+        member = wan.member(node) if wan is not None else None
+        if member is not None and member.status is MemberStatus.ALIVE:
+            self._greeter.missed(f"{member.name}/{host_port(member.address)}")
+
+    def _has_host(self, datacenter: str, host: str) -> bool:
+        return self._gossip().wan_index.has_host(datacenter, host)
+
+    async def _join(self, addresses: Sequence[str]) -> int:
+        wan = self._gossip().wan
+        return await wan.join(addresses) if wan is not None else 0
+
+    # -- accepted gossip -------------------------------------------------------------------
+
+    async def ingest_packets(self, stream: PushStream) -> None:
+        """Handles a `consul/wan-gossip/packet` connection."""
+        if self.transport is not None:
+            await self.transport.ingest_packets(stream)
+
+    async def ingest_stream(self, stream: PushStream) -> None:
+        """Handles a `consul/wan-gossip/stream` connection."""
+        for name in stream.peer.dns_names:
+            if is_server_name(name, self._context.config.identity.domain.rstrip(".")):
+                datacenter = name.split(".")[1]
+                if not self._gossip().wan_index.has_alive(datacenter):
+                    self._gossiped_at[datacenter] = time.monotonic()
+                break  # the names of further datacenters are only for TLS
+        if self.transport is not None:
+            await self.transport.ingest_stream(stream)
+
+    def applicants(self) -> list[str]:
+        """Returns the datacenters that have lately tried to join the WAN pool through this server."""
+        since, removed = time.monotonic() - APPLICANT_S, self._context.roles.current.removed
+        return [
+            name
+            for name, at in list(self._gossiped_at.items())
+            if at > since and name not in removed
+        ]
+
+    # -- loops -----------------------------------------------------------------------------
+
+    async def _follow_gateways(self, limiter: ConnectionLimiter) -> None:
+        store = self._context.store
+        while True:
+            local = store.catalog.mesh_gateways()
+            states = store.federation.all()
+            # The catalog is more recent than the federation state, which comes back from the primary. But
+            # after a start, the catalog may still be empty.
+            catalog = local.value if local.value else None
+            self.locator.update(states.value, catalog)
+            limiter.gateways = frozenset(
+                gateway.best_address(wan=False)[0] for gateway in local.value
+            )
+            await next_change((states.watch, local.watch), 60.0)
+
+    async def _join_wan(self) -> None:
+        wan = self._gossip().wan
+        if wan is None:
+            return
+        changed = Signal()
+        self.locator.on_change(changed.fire)
+        await WanJoiner(self._unknown_datacenters, wan.join, changed, self.join_errors).run()
+
+    def _unknown_datacenters(self) -> list[str]:
+        """Returns the datacenters that can be reached, but have no member that is alive in the WAN pool."""
+        identity, gossip = self._context.config.identity, self._gossip()
+        wanted = {
+            s.datacenter for s in self._context.store.federation.all().value if s.mesh_gateways
+        }
+        if not identity.is_primary:
+            wanted.add(identity.primary_datacenter)
+        return [
+            datacenter
+            for datacenter in sorted(
+                wanted - {identity.datacenter} - self._context.roles.current.removed
+            )
+            if self.locator.known(datacenter) and not gossip.wan_index.has_alive(datacenter)
+        ]
+
+    async def _measure(self) -> None:
+        metrics = self._context.metrics
+        while True:
+            metrics.gauge("consul.federation.gateway.bytes_sent", self.traffic.sent)
+            metrics.gauge("consul.federation.gateway.bytes_received", self.traffic.received)
+            metrics.gauge("consul.federation.gateway.connections", self.traffic.connections)
+            if self.transport is not None:
+                metrics.gauge("consul.federation.packet_conn.open", self.transport.connections())
+            await asyncio.sleep(METRICS_S)

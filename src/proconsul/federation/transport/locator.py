@@ -1,0 +1,302 @@
+"""Decides which mesh gateways lead to which datacenter. It has no I/O; others report to it and ask it.
+
+There are three states, as in Consul's `agent/consul/gateway_locator.go`. A server of a secondary reaches
+the primary through
+
+1. the addresses in its configuration (`primary_gateways`, resolved by the agent),
+2. the primary's gateways by WAN address, from replicated federation states,
+3. the gateways of its own datacenter by LAN address. This is the normal state.
+
+A leader leaves state 3 after three failures of federation-state replication in a row. Two things differ
+from Consul: followers stay in state 3, since they do not replicate, and a server
+whose Raft log already contains federation states starts in state 3. The gateways of the other states
+remain candidates, at the end of the list.
+
+Everything that influences the order of the gateways is in this file. `federation.transport.dialer` decides
+when the next one is tried.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum
+
+from msgspec import Struct
+from typing_extensions import override
+
+from proconsul.domain.catalog.types import META_WAN_FEDERATION, CheckServiceNode
+from proconsul.domain.federation.states import FederationState
+from proconsul.util.address import Address, host_port
+from proconsul.util.clock import Rng
+
+log = logging.getLogger("proconsul.gateway_locator")
+
+REPLICATION_FAILURES_BEFORE_BYPASS = 3
+"""After this many failures in a row, a secondary's leader prefers the primary's gateways to its own."""
+
+FAILURE_MEMORY_S = 60.0
+"""For this long, a gateway that failed towards a datacenter is tried after the others, unless it works
+again earlier."""
+
+ADDRESSES_MAX = 512
+"""How many gateways of one datacenter are used. Every dial ranks them, and Consul may list any number."""
+
+
+class GatewaySource(Enum):
+    """Where a gateway's address comes from."""
+
+    CATALOG = "catalog"
+    """Registered in our own datacenter."""
+    REPLICATED = "replicated"
+    """A gateway of the primary, from a federation state."""
+    CONFIGURED = "configured"
+    """A gateway of the primary, from `primary_gateways`."""
+
+
+class Gateway(Struct, frozen=True, order=True):
+    """The address of a gateway. The host may be a name."""
+
+    address: Address
+    source: GatewaySource = GatewaySource.CATALOG
+
+    @override
+    def __str__(self) -> str:
+        return host_port(self.address)
+
+
+def exposed(nodes: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Returns the gateways that were started to carry servers' traffic, healthy or not."""
+    return [n for n in nodes if (n.service.meta or {}).get(META_WAN_FEDERATION) == "1"]
+
+
+def usable(nodes: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Returns the gateways that carry servers' traffic and have no critical check."""
+    return [node for node in exposed(nodes) if not node.is_critical]
+
+
+def addresses(nodes: Iterable[CheckServiceNode], *, wan: bool) -> tuple[Address, ...]:
+    """Returns the distinct addresses of `nodes`, sorted."""
+    return tuple(sorted({node.best_address(wan=wan) for node in nodes}))
+
+
+class GatewayLocator:
+    """Returns the gateways to a datacenter in the order to try them, for one server. It has no I/O.
+
+    RPC and WAN gossip use it from two threads, so its tuples are replaced and never changed.
+    `now` arguments are seconds on the monotonic clock.
+    """
+
+    def __init__(self, datacenter: str, primary: str, rng: Rng) -> None:
+        self.datacenter, self.primary = datacenter, primary
+        self._rng = rng
+        self._fallback: tuple[Address, ...] = ()
+        self._replicated: tuple[Address, ...] = ()
+        self._local: tuple[Address, ...] = ()
+        self._registered: tuple[Address, ...] = ()
+        """Our own datacenter's gateways, healthy or not."""
+        self._last_registered: dict[str, tuple[Address, ...]] = {}
+        """The last gateways that each datacenter had, by datacenter. Used only for explanations."""
+        self._with_gateways: frozenset[str] = frozenset()
+        self._failed: dict[tuple[Address, str], float] = {}
+        self._replication_failures = 0
+        self._is_leader = False
+        self._logged = ""
+        self._callbacks: list[Callable[[], None]] = []
+
+    # -- reports from other parts ---------------------------------------------------------
+
+    def set_fallback(self, found: Iterable[Address]) -> None:
+        """Sets the addresses that `primary_gateways` resolves to now."""
+        new = tuple(sorted(set(found)))
+        if new != self._fallback:
+            self._fallback = new
+            log.info("updated fallback list of primary mesh gateways: %s", _render(new))
+            self._changed()
+
+    def update(
+        self, states: Sequence[FederationState], catalog: Sequence[CheckServiceNode] | None = None
+    ) -> None:
+        """Sets the federation states, and the gateways in our own catalog, which may be newer."""
+        by_datacenter = {state.datacenter: state.mesh_gateways or () for state in states}
+        local = catalog if catalog is not None else by_datacenter.get(self.datacenter, ())
+        new_local = addresses(usable(local)[:ADDRESSES_MAX], wan=False)
+        in_primary = usable(by_datacenter.get(self.primary, ()))
+        new_replicated = addresses(in_primary[:ADDRESSES_MAX], wan=True)
+        seen = {
+            name: addresses(exposed(nodes)[:ADDRESSES_MAX], wan=name != self.datacenter)
+            for name, nodes in (by_datacenter | {self.datacenter: local}).items()
+        }
+        self._registered = seen[self.datacenter]
+        self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
+        self._last_registered |= {name: found for name, found in seen.items() if found}
+        if (new_local, new_replicated) == (self._local, self._replicated):
+            self._explain()
+            return
+        self._local, self._replicated = new_local, new_replicated
+        log.info(
+            "new cached locations of mesh gateways: primary=%s local=%s",
+            _render(new_replicated),
+            _render(new_local),
+        )
+        self._changed()
+
+    def set_leader(self, is_leader: bool) -> None:
+        """Sets whether this server leads. Only a leader's replication influences the state."""
+        self._is_leader = is_leader
+        self._replication_failures = 0
+        self._explain()
+
+    def replication_succeeded(self) -> None:
+        """Reports that the leader's replication reached the primary."""
+        self._replication_failures = 0
+        self._explain()
+
+    def replication_failed(self) -> None:
+        """Reports that the leader's replication did not reach the primary."""
+        self._replication_failures += 1
+        self._explain()
+
+    def failed(self, gateway: Gateway, datacenter: str, now: float, reason: str) -> None:
+        """Reports that a dial through `gateway` towards `datacenter` failed, so that it is tried last."""
+        key = (gateway.address, datacenter)
+        if key not in self._failed:
+            log.warning(
+                "mesh gateway %s failed towards %s and is now tried last: %s",
+                gateway,
+                datacenter,
+                reason,
+            )
+        self._failed[key] = now
+        if len(self._failed) > 4096:
+            known = list(self._failed.items())
+            self._failed = {key: at for key, at in known if now - at < FAILURE_MEMORY_S}
+
+    def worked(self, gateway: Gateway, datacenter: str) -> None:
+        """Reports that a dial through `gateway` towards `datacenter` succeeded."""
+        if self._failed.pop((gateway.address, datacenter), None) is not None:
+            log.info("mesh gateway %s works again towards %s", gateway, datacenter)
+
+    # -- queries of the dialer and of the status report ----------------------------------
+
+    @property
+    def in_normal_state(self) -> bool:
+        """True if the configured addresses are not needed: in state 3, and always in the primary."""
+        return self.datacenter == self.primary or (bool(self._local) and not self._bypasses_local)
+
+    @property
+    def _bypasses_local(self) -> bool:
+        return self._is_leader and self._replication_failures >= REPLICATION_FAILURES_BEFORE_BYPASS
+
+    def has_gateways(self, datacenter: str) -> bool:
+        """Returns True if any gateway of the datacenter is registered, healthy or not."""
+        return datacenter in self._with_gateways
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        """Calls `callback()` whenever the known gateways have changed."""
+        self._callbacks.append(callback)
+
+    def known(self, datacenter: str) -> list[Gateway]:
+        """Returns all gateways that may lead to `datacenter`, in stable order, preferred sources first."""
+        local = [Gateway(address, GatewaySource.CATALOG) for address in self._local]
+        if datacenter != self.primary or self.datacenter == self.primary:
+            return local
+        direct = [Gateway(address, GatewaySource.REPLICATED) for address in self._replicated] + [
+            Gateway(address, GatewaySource.CONFIGURED)
+            for address in self._fallback
+            if address not in self._replicated
+        ]
+        return direct + local if self._bypasses_local else local + direct
+
+    def unused(self) -> list[Gateway]:
+        """Returns our own datacenter's gateways if none of them can be used, otherwise nothing.
+
+        These are the unhealthy ones, or else those that were registered last. They explain the outage.
+        """
+        last = self._last_registered.get(self.datacenter, ())
+        return [] if self._local else [Gateway(address) for address in last]
+
+    def last_registered(self, datacenter: str) -> list[Gateway]:
+        """Returns another datacenter's gateways by WAN address: the registered ones, or else the last."""
+        last = self._last_registered.get(datacenter, ())
+        return [Gateway(address, GatewaySource.REPLICATED) for address in last]
+
+    def candidates(self, datacenter: str, now: float) -> list[Gateway]:
+        """Returns the gateways in the order to try them; empty if none is known.
+
+        Preferred sources come first, in random order within a source. Gateways that failed towards this
+        datacenter within `FAILURE_MEMORY_S` come last, the oldest failure first.
+        """
+        ranked = self.known(datacenter)
+        self._rng.shuffle(ranked)
+        return sorted(ranked, key=lambda g: (self._failed_at(g, datacenter, now), self._tier(g)))
+
+    def is_failed(self, gateway: Gateway, datacenter: str, now: float) -> bool:
+        """Returns True if the last dial through it towards `datacenter` failed within `FAILURE_MEMORY_S`."""
+        return self._failed_at(gateway, datacenter, now) > -math.inf
+
+    def _failed_at(self, gateway: Gateway, datacenter: str, now: float) -> float:
+        at = self._failed.get((gateway.address, datacenter))
+        return at if at is not None and now - at < FAILURE_MEMORY_S else -math.inf
+
+    def _tier(self, gateway: Gateway) -> int:
+        is_local = gateway.source is GatewaySource.CATALOG
+        return int(is_local) if self._bypasses_local else int(not is_local)
+
+    def describe(self) -> str:
+        """Explains the present choice to people."""
+        if self.datacenter == self.primary:
+            if not self._local:
+                return self._describe_unused() or (
+                    "no mesh gateway with meta consul-wan-federation=1 is registered and healthy "
+                    "in this datacenter: start one with `connect envoy -gateway=mesh -register "
+                    "-expose-servers`, or look at its check"
+                )
+            return "this is the primary: other datacenters are reached through our mesh gateways"
+        if self._bypasses_local and self._local:
+            return (
+                "dialling the primary's mesh gateways directly: replication through the local "
+                f"ones failed {REPLICATION_FAILURES_BEFORE_BYPASS} times in a row"
+            )
+        if self._local:
+            return "dialling the primary datacenter through our local mesh gateways"
+        if self._replicated:
+            return "dialling the primary's mesh gateways: no local one is registered and healthy"
+        if self._fallback:
+            return "dialling the primary's mesh gateways from primary_gateways: none replicated yet"
+        return (
+            self._describe_unused()
+            or "no mesh gateway is known: none configured, replicated or registered"
+        )
+
+    def _describe_unused(self) -> str:
+        """Explains why our own datacenter's gateways are not used any more; "" if there never were any."""
+        last = self._last_registered.get(self.datacenter)
+        if not last:
+            return ""
+        places = _render(last)
+        if self._registered:
+            return (
+                f"no mesh gateway of this datacenter is healthy (registered: {places}): look at its "
+                "check"
+            )
+        return (
+            f"the last mesh gateway of this datacenter ({places}) is not registered any more: "
+            "register it again with `connect envoy -gateway=mesh -register -expose-servers`"
+        )
+
+    def _changed(self) -> None:
+        self._explain()
+        for callback in self._callbacks:
+            callback()
+
+    def _explain(self) -> None:
+        choice = self.describe()
+        if choice != self._logged:
+            self._logged = choice
+            log.info("%s", choice)
+
+
+def _render(found: Iterable[Address]) -> str:
+    return ", ".join(map(host_port, found)) or "none"

@@ -1,0 +1,255 @@
+"""The certificate authority of the mesh: its creation, its roots, and the key that signs.
+
+This follows `CAManager` in agent/consul/leader_connect_ca.go, and agent/consul/server_connect.go. The primary
+creates the root. For the intermediate of another datacenter see `secondary`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+
+from msgspec.structs import replace
+
+from proconsul.cluster.rate import Signal
+from proconsul.domain.federation.states import raw_time
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import config as ca_config
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault
+from proconsul.mesh.ca.limits import SigningLimits
+from proconsul.mesh.ca.primary import ensure_root
+from proconsul.mesh.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider, cross_signed
+from proconsul.mesh.ca.rotation import reconfigure
+from proconsul.mesh.ca.vault_keys import VaultKeys
+from proconsul.mesh.ca.vault_provider import VaultProvider
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.connect.ca")
+
+PRUNE_S = 3600.0
+NO_ROOT = "internal error: CA root is nil"
+
+
+class CertificateAuthority:
+    """The CA of the server's datacenter. Only the leader uses it."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self.context = context
+        self.limits = SigningLimits()
+        self.vault_keys = VaultKeys(context)
+        self.changing = asyncio.Lock()
+        """Held while settings, roots or the state of the provider change."""
+        self.reconfigured = Signal()
+        """Fires in a secondary when it may need another intermediate."""
+
+    # -- current state ---------------------------------------------------------------------
+
+    @property
+    def is_primary(self) -> bool:
+        return self.context.config.identity.is_primary
+
+    @property
+    def config(self) -> ca.CAConfiguration | None:
+        """The current settings; None before there are any."""
+        return self.context.store.connect.config().value
+
+    def provider(self, config: ca.CAConfiguration | None = None) -> CaProvider:
+        """Returns the provider for `config` or, without it, for the current settings. Raises `CaError`."""
+        config = config or self.config
+        if config is None:
+            raise CaError(NO_PROVIDER)
+        settings = ca_config.parse_lenient(config.config)
+        trust = SigningId(config.cluster_id)
+        common = (self.context, settings, trust, self.is_primary, self.vault_keys)
+        if config.provider != VAULT:
+            return CaProvider(*common)
+        root = self.context.store.connect.active_root().value or ca.CARoot()
+        return VaultProvider(*common, parse_vault(config.config), root.root_cert)
+
+    def vault_provider(self) -> VaultProvider | None:
+        """Returns the current provider if it is Vault."""
+        provider = self.provider() if self.config else None
+        return provider if isinstance(provider, VaultProvider) else None
+
+    def active_root(self) -> ca.CARoot:
+        """Returns the active root. Raises `CaError` if there is none yet."""
+        root = self.context.store.connect.active_root().value
+        if root is None:
+            raise CaError(NO_ROOT)
+        return root
+
+    def signer(self) -> ca.CAConsulProviderState | None:
+        """Returns the state whose key signs leaves. The active root's `SigningKeyID` selects it."""
+        connect = self.context.store.connect
+        states, root = connect.signing_states(), connect.active_root().value
+        if root is None or len(states) < 2:
+            return next(iter(states), None)
+        from proconsul.pki.certificates import facts_of
+
+        own = [state for state in states if state.id == self.provider().id]
+        for state in (*own, *states):
+            if facts_of(state.signing_cert).subject_key_id == root.signing_key_id:
+                return state
+        return next(iter(own), None)
+
+    def previous_signer(self) -> ca.CAConsulProviderState | None:
+        """Returns the signer if it is from an earlier role or root, so that a handover is pending."""
+        if (signer := self.signer()) is None:
+            return None
+        if self.is_primary and (signer.is_delegated or not signer.in_vault):
+            return signer if signer.is_delegated else None
+        root = self.context.store.connect.active_root().value
+        return signer if root and not signer.root_in([root]) else None
+
+    def with_previous_signer(self, root: ca.CARoot) -> ca.CARoot:
+        """Returns the row of a new root that does not cut a pending handover short."""
+        if self.previous_signer() is None:
+            return root
+        return replace(root, signing_key_id=self.active_root().signing_key_id)
+
+    def first_config(self, cluster_id: str) -> ca.CAConfiguration:
+        """Returns the settings of a new CA."""
+        given = {k: v for k, v in self.context.config.ca_config.items() if k != "ClusterID"}
+        config = {**ca_config.DEFAULTS, **given}
+        provider = self.context.config.ca_provider or PROVIDER
+        return ca.CAConfiguration(cluster_id=cluster_id, provider=provider, config=config)
+
+    # -- initialisation --------------------------------------------------------------------
+
+    async def initialize_primary(self) -> None:
+        """Makes sure that there are settings with a cluster ID, and an active root with its key.
+
+        Raises `ProconsulError`.
+        """
+        async with self.changing:
+            config = self.config
+            if config is None or not config.cluster_id:
+                cluster_id = str(self.context.config.ca_config.get("ClusterID") or uuid.uuid4())
+                config = self.first_config(cluster_id)
+                await self.set_config(config)
+            elif "IntermediateCertTTL" not in (config.config or {}):
+                added = {"IntermediateCertTTL": ca_config.DEFAULTS["IntermediateCertTTL"]}
+                config = replace(config, config={**(config.config or {}), **added}, modify_index=0)
+                await self.set_config(config)
+            await ensure_root(self)
+
+    # -- settings and rotation ---------------------------------------------------------------
+
+    async def update_configuration(self, given: ca.CAConfiguration) -> None:
+        """Applies new settings, which may require a new root (`ConnectCA.ConfigurationSet`).
+
+        Raises `ProconsulError` with Consul's message. Then nothing has changed.
+        """
+        async with self.changing:
+            await reconfigure(self, given)
+
+    async def activate(
+        self,
+        provider: CaProvider,
+        config: ca.CAConfiguration | None = None,
+        *,
+        is_trusted: bool = False,
+    ) -> None:
+        """Makes the root of a primary's provider the active one, and its key the signer.
+
+        A signer under another root stays until the proxies are known to trust this one (`is_trusted`).
+        """
+        row, signer = await provider.active_row(), self.signer()
+        active = self.context.store.connect.active_root().value
+        if active and active.id == row.id:
+            chain = [*cross_signed(active), *(row.intermediate_certs or ())] or None
+            row = replace(
+                active,
+                root_cert=row.root_cert,
+                signing_key_id=row.signing_key_id,
+                intermediate_certs=chain,
+            )
+        if signer and not signer.root_in([row]) and not is_trusted:
+            row = self.with_previous_signer(row)
+        if row != active or config:
+            await self.set_roots([*self.rotated_out(but=row.id), row], config)
+            log.info("updated the active CA root: root=%s", row.id)
+        if self.previous_signer() is None:
+            await provider.forget_previous()
+
+    def rotated_out(self, but: str) -> list[ca.CARoot]:
+        """Returns all roots as inactive ones, except for the root with the ID `but`."""
+        now = raw_time(self.context.unix_ns())
+        return [
+            replace(root, active=False, raw_rotated_out_at=now) if root.active else root
+            for root in self.context.store.connect.roots().value
+            if root.id != but
+        ]
+
+    # -- writing ---------------------------------------------------------------------------
+
+    async def set_config(self, config: ca.CAConfiguration) -> None:
+        request = ca.CARequest(
+            op=ca.CA_SET_CONFIG, datacenter=self.context.datacenter, config=config
+        )
+        if await self.context.apply(MessageType.CONNECT_CA, request) is False:
+            raise CaError("could not set the CA configuration: it changed meanwhile, try again")
+
+    async def set_roots(
+        self, rows: list[ca.CARoot], config: ca.CAConfiguration | None = None
+    ) -> None:
+        """Replaces the roots and, if given, the settings. One root must be active."""
+        request = ca.CARequest(
+            op=ca.CA_SET_ROOTS if config is None else ca.CA_SET_ROOTS_AND_CONFIG,
+            datacenter=self.context.datacenter,
+            index=self.context.store.connect.roots_index,
+            roots=rows,
+            config=config,
+        )
+        if await self.context.apply(MessageType.CONNECT_CA, request) is False:
+            raise CaError("could not atomically update roots and config")
+
+    # -- pruning ---------------------------------------------------------------------------
+
+    async def prune_forever(self) -> None:
+        """Removes unused roots, once an hour."""
+        while True:
+            await asyncio.sleep(PRUNE_S)
+            try:
+                await self.prune()
+            except (ProconsulError, TimeoutError) as error:
+                log.error("error pruning CA roots: %s", error)
+
+    async def prune(self) -> None:
+        """Removes roots that were replaced so long ago that no valid leaf needs them, and expired chains."""
+        async with self.changing:
+            config = self.config
+            if config is None:
+                return
+            limit = 2 * ca_config.parse_lenient(config.config).leaf_ttl_ns
+            roots, now = self.context.store.connect.roots().value, self.context.unix_ns()
+            in_use = signer.root_in(roots) if (signer := self.signer()) else None
+            kept = [root for root in roots if root is in_use or not _outlived(root, now - limit)]
+            for root in roots:
+                if root not in kept:
+                    log.info("pruning old unused root CA: id=%s", root.id)
+            own = signer.intermediate_cert if signer else ""
+            if (rows := [_without_expired(root, own, now) for root in kept]) != roots:
+                await self.set_roots(rows)
+
+
+def _outlived(root: ca.CARoot, before_ns: int) -> bool:
+    return not root.active and 0 < root.rotated_out_ns < before_ns
+
+
+def _without_expired(root: ca.CARoot, signing_pem: str, now_ns: int) -> ca.CARoot:
+    """Returns the row without expired intermediates, which every leaf's chain would carry along."""
+    if not root.intermediate_certs:
+        return root
+    from proconsul.pki.certificates import facts_of, utc
+
+    valid = [
+        pem
+        for pem in root.intermediate_certs
+        if pem.strip() == signing_pem.strip() or facts_of(pem).not_after > utc(now_ns)
+    ]
+    return replace(root, intermediate_certs=valid or None)

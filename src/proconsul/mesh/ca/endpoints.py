@@ -1,0 +1,218 @@
+"""`ConnectCA` and `AutoEncrypt` (agent/consul/connect_ca_endpoint.go, auto_encrypt_endpoint.go).
+
+This module checks permissions. The CA itself is in `authority`, and leaf certificates are in `signing`.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from proconsul.acl.filtering import require
+from proconsul.domain import options as o
+from proconsul.domain.enrolment.auto_config import introduced_node
+from proconsul.domain.errors import CONNECT_DISABLED
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
+from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.ca.handover import hand_over_forever
+from proconsul.mesh.ca.primary import sign_with_root
+from proconsul.mesh.ca.provider import CaError
+from proconsul.mesh.ca.secondary import SecondaryCa
+from proconsul.mesh.ca.signing import LeafSigner
+from proconsul.mesh.ca.trust import trust_mesh_roots
+from proconsul.mesh.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
+from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, read
+from proconsul.server.subsystem import Subsystem, Work
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.connect.ca")
+
+NOT_PRIMARY = "not the primary datacenter"
+AUTO_ENCRYPT_OFF = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
+
+
+class ConnectCa:
+    """Signs for services, agents and other datacenters, and changes the settings of the CA."""
+
+    def __init__(
+        self, context: ServerContext, authority: CertificateAuthority, signer: LeafSigner
+    ) -> None:
+        self._context, self._authority, self._signer = context, authority, signer
+
+    def _enabled(self) -> None:
+        if not self._context.config.connect_enabled:
+            raise RequestError(CONNECT_DISABLED)
+
+    async def roots(self, request: o.DCSpecificRequest, _call: Call) -> ca.IndexedCARoots:
+        """Returns the root certificates, without keys, and the trust domain."""
+        self._enabled()
+
+        def build(
+            found: tuple[list[ca.CARoot], ca.CAConfiguration | None],
+        ) -> dict[str, Any]:
+            roots, config = found
+            active = next((r.id for r in roots if r.active), "")
+            domain = trust_domain(config.cluster_id) if config is not None else ""
+            public = [_public(root) for root in roots]
+            return {"active_root_id": active, "trust_domain": domain, "roots": public}
+
+        return await read(
+            self._context,
+            request,
+            self._context.store.connect.roots_and_config,
+            build,
+            ca.IndexedCARoots,
+        )
+
+    async def get_configuration(
+        self, _request: o.DCSpecificRequest, call: Call
+    ) -> ca.CAConfiguration:
+        self._enabled()
+        call.authorizer.require("operator:write")
+        return self._authority.config or ca.CAConfiguration()
+
+    async def set_configuration(self, request: ca.CARequest, call: Call) -> None:
+        self._enabled()
+        call.authorizer.require("operator:write")
+        if request.config is None:
+            raise RequestError("CA configuration is missing in the request")
+        await self._authority.update_configuration(request.config)
+
+    async def sign(self, request: ca.CASignRequest, call: Call) -> ca.IssuedCert:
+        self._enabled()
+        authorizer = call.authorizer
+        require(authorizer.writes_anything())  # before the work of reading the request
+        identity = await self._signer.identify(request.csr)
+        if isinstance(identity, SpiffeServiceId):
+            authorizer.require("service:write", identity.service)
+        else:
+            authorizer.require("node:write", identity.agent)
+        return await self._signer.sign(request.csr, identity)
+
+    async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:
+        self._enabled()
+        if not self._authority.is_primary:
+            raise RequestError(NOT_PRIMARY)
+        call.authorizer.require("operator:write")
+        signed = await self._authority.provider().sign_intermediate(request.csr)
+        log.info("signed the intermediate CA certificate of another datacenter")
+        return signed
+
+
+def _public(root: ca.CARoot) -> ca.CARoot:
+    """Returns the root without its key. Each PEM ends with a newline, because clients concatenate them."""
+    first, *others = (
+        pem.removesuffix("\n") + "\n" for pem in (root.root_cert, *(root.intermediate_certs or ()))
+    )
+    chain = others or root.intermediate_certs
+    return replace(root, root_cert=first, intermediate_certs=chain, signing_key="", signing_cert="")
+
+
+async def _initialize(authority: CertificateAuthority) -> None:
+    """Initializes the CA. A wrong key is only logged, because correcting it needs a leader."""
+    try:
+        await authority.initialize_primary()
+    except ProconsulError as error:
+        from proconsul.pki.certificates import CertificateError
+
+        if not isinstance(error, CaError | CertificateError):
+            raise
+        log.error(
+            "Failed to initialize Connect CA: %s. It signs nothing until `connect ca set-config` "
+            "gives it a valid key",
+            error,
+        )
+
+
+def trust_domain(cluster_id: str) -> str:
+    """Returns `<cluster id>.consul`, whatever the setting `domain` is: existing SPIFFE IDs contain it."""
+    return f"{cluster_id}.consul" if cluster_id else ""
+
+
+class AutoEncryptEndpoints:
+    """Gives agents their first certificate. Every server answers, and lets the leader sign."""
+
+    def __init__(self, context: ServerContext, tls: TlsContexts | None) -> None:
+        self._context, self._tls = context, tls
+
+    async def sign(self, request: ca.CASignRequest, _call: Call) -> ca.SignedResponse:
+        context, config = self._context, self._context.config
+        if not context.config.connect_enabled:
+            raise RequestError(CONNECT_DISABLED)
+        node = ""
+        if not config.auto_encrypt:
+            if not config.auto_config:
+                raise RequestError(AUTO_ENCRYPT_OFF)
+            token = context.store.acl.token_by_secret(request.token).value
+            if not (node := introduced_node(token)):
+                raise RequestError(f"{AUTO_ENCRYPT_OFF} without a token from auto_config")
+        if request.datacenter not in ("", context.datacenter):
+            raise RequestError(
+                f"mismatched datacenter (client_dc='{request.datacenter[:64]}'"
+                f" server_dc='{context.datacenter}'); check client has same datacenter set as servers"
+            )
+        roots = await context.call(
+            methods.CONNECT_CA_ROOTS, o.DCSpecificRequest(datacenter=context.datacenter)
+        )
+        issued = await context.call(methods.CONNECT_CA_SIGN, request)
+        if issued.service_uri:  # callers of this method need no certificate of their own
+            raise RequestError(
+                "SPIFFE ID in CSR must be an agent ID: services get certificates from their agent"
+            )
+        require(not node or issued.agent == node)
+        return ca.SignedResponse(
+            issued_cert=issued,
+            connect_ca_roots=roots,
+            manual_ca_roots=list(self._tls.agent_cas) or None if self._tls is not None else None,
+            verify_server_hostname=config.tls.verify_server_hostname,
+        )
+
+
+def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Subsystem:
+    """All of `ConnectCA` and `AutoEncrypt`. The leader keeps the certificates of the CA valid."""
+    authority = CertificateAuthority(context)
+    ca = ConnectCa(context, authority, LeafSigner(authority))
+    endpoints = [
+        Endpoint(methods.CONNECT_CA_ROOTS, Cost.POINT, ca.roots, needs_token=False),
+        Endpoint(methods.CONNECT_CA_CONFIGURATION_GET, Cost.POINT, ca.get_configuration),
+        Endpoint(methods.CONNECT_CA_CONFIGURATION_SET, Cost.WRITE, ca.set_configuration),
+        Endpoint(methods.CONNECT_CA_SIGN, Cost.SIGNING, ca.sign),
+        Endpoint(methods.CONNECT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, ca.sign_intermediate),
+        Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncryptEndpoints(context, tls).sign),
+    ]
+    if not context.config.connect_enabled:
+        return Subsystem(endpoints)
+    secondary, hand_over = SecondaryCa(authority), partial(hand_over_forever, authority)
+
+    async def prepare() -> None:
+        if authority.is_primary:
+            await _initialize(authority)
+
+    loops: dict[str, Work] = {}
+    if (context.config.auto_encrypt or context.config.auto_config) and tls is not None:
+        loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
+    return Subsystem(
+        endpoints,
+        prepare=prepare,
+        leader_routines={
+            "ca-pruning": authority.prune_forever,
+            "ca-vault-tokens": partial(repeat, authority, renew_tokens),
+            "ca-vault-keys": partial(repeat, authority, maintain_keys),
+        },
+        primary_routines={"ca-handover": partial(hand_over, partial(sign_with_root, authority))},
+        secondary_routines={
+            "ca": secondary.follow,
+            "ca-renewal": secondary.renew_forever,
+            "ca-handover": partial(hand_over, secondary.finish_handover),
+        },
+        loops=loops,
+        replicators={"ca-roots": secondary.replicator},
+    )

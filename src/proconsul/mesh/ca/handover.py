@@ -1,0 +1,106 @@
+"""Decides when a datacenter begins to sign under a root that its previous root has not cross-signed.
+
+A new primary lacks the old root's key, and a datacenter that joins a federation has an unrelated root. In
+both cases, the previous key signs until the proxies trust the new root (ADR 23). The roots in the state show
+that a handover is pending, so a new leader resumes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from proconsul.domain.errors import CONNECT_DISABLED
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.ca.provider import cross_signed
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
+from proconsul.server.context import ServerContext
+from proconsul.server.replication.fingerprint import gather_in_order
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.connect.ca")
+
+PROPAGATION_S = 10.0
+"""The time that roots get to travel from servers to proxies. It usually takes milliseconds."""
+POLL_S_MIN, POLL_S_MAX = 1.0, 30.0
+QUERY_S = 5.0
+
+
+async def hand_over_forever(
+    authority: CertificateAuthority, finish: Callable[[str], Awaitable[None]]
+) -> None:
+    """Calls `finish` with the ID of the active root whenever it is safe to begin signing under it."""
+    poll_s, reported = POLL_S_MIN, list[str]()
+    while True:
+        _, root, watch = authority.context.store.connect.active_root()
+        if root is None or (previous := authority.previous_signer()) is None:
+            poll_s, reported = POLL_S_MIN, []
+            await next_change([watch])
+            continue
+        try:
+            awaited = await awaited_datacenters(authority, root, previous)
+            if not awaited:
+                await asyncio.sleep(PROPAGATION_S)
+                await finish(root.id)
+            elif awaited != reported:
+                reported = awaited
+                log.info("signing with the previous CA key until %s trust the new root", awaited)
+        except (ProconsulError, TimeoutError) as error:
+            log.warning("still signing with the previous CA key, will retry: %s", error)
+        await asyncio.sleep(poll_s)
+        poll_s = min(poll_s * 1.1, POLL_S_MAX)
+
+
+async def awaited_datacenters(
+    authority: CertificateAuthority, root: ca.CARoot, previous: ca.CAConsulProviderState
+) -> list[str]:
+    """Returns the datacenters that have to trust `root` before it replaces the `previous` signer."""
+    from proconsul.pki.certificates import facts_of
+
+    context = authority.context
+    names = await _other_datacenters(context)
+    responses = await gather_in_order(*(_roots_in(context, name) for name in names))
+    trusted: dict[str, list[ca.CARoot]] = {
+        name: roots for name, roots in zip(names, responses, strict=True) if roots
+    }
+    old_roots = [
+        previous.root_in(roots)
+        for roots in (context.store.connect.roots().value, *trusted.values())
+    ]
+    # The last leaves of the previous key have to be renewed before it expires or its root is pruned.
+    margin_ns = authority.provider().config.leaf_ttl_ns // 2
+    deadlines_ns = [
+        facts_of(previous.signing_cert).not_after.timestamp() * 1e9 - margin_ns,
+        *(old.rotated_out_ns + margin_ns for old in old_roots if old and old.rotated_out_ns > 0),
+    ]
+    if context.unix_ns() >= min(deadlines_ns):
+        return []
+    accept_old = {name for name, roots in trusted.items() if previous.root_in(roots)}
+    accept_new = {name for name, roots in trusted.items() if root.id in {row.id for row in roots}}
+    # Proxies outlive their servers, so silent datacenters count, too. They do not if waiting costs calls
+    # elsewhere, or if an operator has since rotated the root, which cross-signs it.
+    is_urgent = accept_new - accept_old or cross_signed(root)
+    silent = {name for name, roots in zip(names, responses, strict=True) if roots is None}
+    return sorted((accept_old - accept_new) | (set() if is_urgent else silent))
+
+
+async def _other_datacenters(context: ServerContext) -> list[str]:
+    """A server that has just started knows the others only by their federation states."""
+    names = {state.datacenter for state in context.store.federation.all().value}
+    routed = await context.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
+    return sorted({*names, *(routed or ())} - {context.datacenter})
+
+
+async def _roots_in(context: ServerContext, datacenter: str) -> list[ca.CARoot] | None:
+    """Returns None if the datacenter's leader does not respond."""
+    request = DCSpecificRequest(datacenter=datacenter)
+    try:
+        async with asyncio.timeout(QUERY_S):
+            response = await context.call_datacenter(methods.CONNECT_CA_ROOTS, datacenter, request)
+    except (ProconsulError, TimeoutError) as error:
+        return [] if CONNECT_DISABLED in str(error) else None
+    return response.roots or []

@@ -1,0 +1,349 @@
+"""Requests, keeps and renews the leaf certificates of services and agents.
+
+Follows agent/cache-types/connect_ca_leaf.go. The private key is made here and is not sent to the servers. A
+leaf is renewed when about half of its life is over. If its CA is no longer the active one, it is renewed
+within `SPREAD_S`, so that not all agents ask concurrently. If no trusted root leads to it, it is renewed
+immediately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from contextlib import aclosing
+from functools import partial
+from operator import attrgetter
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from proconsul.cluster.rate import Signal
+from proconsul.domain.base import bytes_of
+from proconsul.domain.errors import RATE_LIMITED, DomainError
+from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, signers, signing_request
+from proconsul.mesh.ca.roots import mesh_roots
+from proconsul.reads.agent_cache.cache import Cache
+from proconsul.reads.agent_cache.types import CA_ROOTS
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import AHEAD_S
+from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import compute
+from proconsul.util.clock import Rng
+from proconsul.util.errors import ProconsulError
+from proconsul.wire.gotime import decode_time
+
+log = logging.getLogger("proconsul.agent.connect")
+
+SPREAD_S = 30.0
+"""Agents ask for new leaves within this time after a rotation. After a refusal they wait as long again."""
+MOVED_SPREAD_S = 5.0
+"""Replaces `SPREAD_S` if the trust domain has changed, because other datacenters refuse the old leaves."""
+RENEW_FROM, RENEW_TO = 0.5, 0.6
+"""Parts of a leaf's life between which it is renewed."""
+RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
+NO_CA = "cluster has no CA bootstrapped yet"
+ENTRIES_MAX = 8192
+WAIT_S_DEFAULT, WAIT_S_MAX = 300.0, 600.0
+CLOCK_CHECK_S = 2.0
+"""The wall clock is compared with the loop's clock this often. A difference of as much counts as a jump."""
+IDLE_S = 600.0
+"""Leaves that nobody asked for during this time are forgotten."""
+
+
+class CachedLeaf(Struct, frozen=True):
+    """A leaf. `hit` means that it was here already; `age_s` is its age in seconds."""
+
+    cert: IssuedCert
+    hit: bool
+    age_s: float
+
+
+class _Entry(Struct):
+    """One request's leaf. Times are of the wall clock but for `fetched_at` and `used_at`."""
+
+    request: LeafRequest
+    used_at: float
+    cert: IssuedCert | None = None
+    signer: str = ""
+    """The key id of the CA that signed it."""
+    authorities: frozenset[str] = frozenset()
+    """The key ids of all CAs in its chain: if one of them is a trusted root's, it verifies."""
+    begins_at: float = 0.0
+    expires_at: float = 0.0
+    renew_at: float = 0.0
+    forced_at: float = math.inf
+    """When to request a new one although this one is valid for longer."""
+    fetched_at: float = 0.0
+    rotation_at: float = 0.0
+    refusals: int = 0
+    failures: int = 0
+    waiting: int = 0
+    fetching: asyncio.Task[Exception | None] | None = None
+    keeping: asyncio.Task[None] | None = None
+    changed: Signal = field(default_factory=Signal)
+
+    @property
+    def due_at(self) -> float:
+        return min(self.renew_at, self.forced_at)
+
+
+class LeafManager:
+    """All leaves of an agent."""
+
+    def __init__(
+        self,
+        datacenter: str,
+        caller: RpcCaller,
+        cache: Cache,
+        scope: TaskScope,
+        rng: Rng,
+        wall: Callable[[], float],
+    ) -> None:
+        """`cache` has the roots of our `datacenter`; `wall` gives seconds since the epoch."""
+        self._caller, self._cache, self._scope = caller, cache, scope
+        self._rng, self._wall = rng, wall
+        self._roots_request = DCSpecificRequest(datacenter=datacenter)
+        self._roots_changed = Signal()
+        self._following: asyncio.Task[None] | None = None
+        self._watching_clock: asyncio.Task[None] | None = None
+        self._entries: dict[LeafRequest, _Entry] = {}
+        self._trust: tuple[tuple[str, ...], frozenset[str]] = ((), frozenset())
+
+    async def get(
+        self, request: LeafRequest, min_index: int = 0, wait_s: float = 0.0
+    ) -> CachedLeaf:
+        """Returns a leaf that verifies now. Waits up to `wait_s` (0: default) for one newer than `min_index`.
+
+        Raises `ProconsulError` with the servers' text if there is none.
+        """
+        clock = asyncio.get_running_loop().time
+        entry = self._entry(request, clock())
+        hit = await self._usable(entry)
+        if not hit:
+            await self._fetch_shared(entry)
+        cert = entry.cert
+        assert cert is not None
+        if min_index:
+            deadline = clock() + min(wait_s or WAIT_S_DEFAULT, WAIT_S_MAX)
+            hit = hit and cert.modify_index > min_index
+            cert = await self._newer(entry, cert, min_index, deadline)
+        return CachedLeaf(cert, hit, clock() - entry.fetched_at)
+
+    async def _newer(
+        self, entry: _Entry, cert: IssuedCert, min_index: int, deadline: float
+    ) -> IssuedCert:
+        clock = asyncio.get_running_loop().time
+        if cert.modify_index < min_index:  # the caller's leaf is from before a restore
+            deadline = min(deadline, clock() + AHEAD_S)
+        entry.waiting += 1
+        try:
+            if cert.modify_index <= min_index:
+                await entry.changed.wait(deadline - clock())
+        finally:
+            entry.waiting -= 1
+            entry.used_at = clock()
+        return entry.cert or cert
+
+    def of_services(self) -> list[tuple[IssuedCert, str]]:
+        """Returns the present leaves of services, each with the ID of the key that signed it."""
+        entries = self._entries.values()
+        return [
+            (entry.cert, entry.signer) for entry in entries if entry.cert and entry.cert.service
+        ]
+
+    def seed(self, request: LeafRequest, cert: IssuedCert, authorities: list[str]) -> None:
+        """Begin with a leaf that AutoEncrypt brought, key included.
+
+        `authorities` are the ids of the keys that signed its chain, the leaf's own signer first.
+        """
+        entry = self._entry(request, asyncio.get_running_loop().time())
+        self._take(entry, cert, authorities[0], frozenset(authorities))
+
+    def _entry(self, request: LeafRequest, now: float) -> _Entry:
+        entry = self._entries.get(request)
+        if entry is None:
+            if len(self._entries) >= ENTRIES_MAX:
+                self._evict()
+            entry = self._entries[request] = _Entry(request, now)
+            entry.keeping = self._scope.supervise("connect-leaf", partial(self._keep, entry))
+            if self._following is None or self._following.done():
+                self._following = self._scope.supervise("connect-roots", self._follow_roots)
+            if self._watching_clock is None or self._watching_clock.done():
+                self._watching_clock = self._scope.supervise("connect-clock", self._follow_clock)
+        entry.used_at = now
+        return entry
+
+    def _evict(self) -> None:
+        """Forgets the least recently used entry that nobody waits for. Those without a leaf go first."""
+        unused = [
+            entry
+            for entry in self._entries.values()
+            if not entry.waiting and (entry.fetching is None or entry.fetching.done())
+        ]
+        if not unused:
+            raise DomainError(
+                f"all {ENTRIES_MAX} leaf certificates of this agent are being watched or signed: "
+                "try again later, or use another agent"
+            )
+        unsigned = [entry for entry in unused if entry.cert is None]
+        self._forget(min(unsigned or unused, key=attrgetter("used_at")))
+
+    async def _usable(self, entry: _Entry) -> bool:
+        if entry.cert is None or self._wall() >= entry.expires_at:
+            return False
+        trusted = await self._trusted(await self._current_roots())
+        return not trusted.isdisjoint(entry.authorities)
+
+    async def _current_roots(self) -> IndexedCARoots:
+        roots: IndexedCARoots
+        roots, _ = await self._cache.get(CA_ROOTS, self._roots_request)
+        return roots
+
+    async def _follow_roots(self) -> None:
+        known = None
+        async with aclosing(mesh_roots(self._cache, self._roots_request.datacenter)) as coming:
+            async for roots in coming:
+                if not self._entries:
+                    return
+                if roots.roots != known:
+                    known = roots.roots
+                    self._roots_changed.fire()
+
+    async def _follow_clock(self) -> None:
+        """Reschedules renewals when the wall clock jumps, as after a suspend. Timers do not notice that."""
+        clock = asyncio.get_running_loop().time
+        offset = self._wall() - clock()
+        while self._entries:
+            await asyncio.sleep(CLOCK_CHECK_S)
+            now = self._wall()
+            if abs(now - clock() - offset) > CLOCK_CHECK_S:
+                offset = now - clock()
+                for entry in self._entries.values():
+                    if now < entry.begins_at:
+                        entry.renew_at = now
+                self._roots_changed.fire()
+
+    # -- making ----------------------------------------------------------------------------
+
+    async def _fetch_shared(self, entry: _Entry) -> None:
+        """Request a new leaf. All who want the same one wait for the same request."""
+        if entry.fetching is None or entry.fetching.done():
+            entry.fetching = self._scope.spawn("connect-sign", self._try_fetch(entry))
+        if (error := await asyncio.shield(entry.fetching)) is not None:
+            if entry.cert is None:
+                self._forget(entry)  # requests that are refused must not pile up
+            raise error
+
+    def _forget(self, entry: _Entry) -> None:
+        if self._entries.get(entry.request) is entry:
+            del self._entries[entry.request]
+        if entry.keeping is not None:
+            entry.keeping.cancel()
+
+    async def _try_fetch(self, entry: _Entry) -> Exception | None:
+        """Returns the error instead of raising it, since those who wait have to see it."""
+        try:
+            await self._fetch(entry)
+        except (ProconsulError, TimeoutError) as error:
+            return error
+        return None
+
+    async def _fetch(self, entry: _Entry) -> None:
+        roots = await self._current_roots()
+        if not roots.trust_domain:
+            raise DomainError(NO_CA)
+        request = entry.request
+        key_pem, csr = await compute(signing_request, request, roots.trust_domain)
+        reply = await self._caller(
+            methods.CONNECT_CA_SIGN,
+            CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
+        )
+        signer, authorities = await compute(signers, reply.cert_pem)
+        self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
+        if (await self._current_roots()).roots != roots.roots:  # `_keep` has missed this change
+            asyncio.get_running_loop().call_later(RETRY_S_MIN, self._roots_changed.fire)
+
+    def _take(
+        self, entry: _Entry, cert: IssuedCert, signer: str, authorities: frozenset[str]
+    ) -> None:
+        begins = decode_time(bytes_of(cert.raw_valid_after)) / 1e9
+        ends = decode_time(bytes_of(cert.raw_valid_before)) / 1e9
+        part = self._rng.uniform(RENEW_FROM, RENEW_TO)
+        entry.cert, entry.signer, entry.authorities = cert, signer, authorities
+        entry.begins_at, entry.expires_at = begins, ends
+        # If only our clock has jumped, every new leaf looks old. The CA must not be asked without a pause.
+        entry.renew_at = max(begins + part * (ends - begins), self._wall() + RETRY_S_MIN)
+        entry.forced_at, entry.rotation_at = math.inf, 0.0
+        entry.refusals, entry.failures = 0, 0
+        entry.fetched_at = asyncio.get_running_loop().time()
+        entry.changed.fire()
+
+    # -- keeping ---------------------------------------------------------------------------
+
+    async def _keep(self, entry: _Entry) -> None:
+        """Renew the leaf in time, for as long as somebody uses it."""
+        clock = asyncio.get_running_loop().time
+        while entry.waiting or clock() - entry.used_at < IDLE_S:
+            if entry.cert is None:
+                await entry.changed.wait(IDLE_S)
+                continue
+            wait_s = min(entry.due_at - self._wall(), IDLE_S)
+            if wait_s > 0:
+                await self._roots_changed.wait(wait_s)
+                await self._look_at_roots(entry)
+                continue
+            try:
+                await self._fetch_shared(entry)
+            except (ProconsulError, TimeoutError) as error:
+                self._postpone(entry, error)
+        if self._entries.get(entry.request) is entry:
+            del self._entries[entry.request]
+
+    async def _look_at_roots(self, entry: _Entry) -> None:
+        try:
+            roots = await self._current_roots()
+            trusted = await self._trusted(roots)
+        except (ProconsulError, TimeoutError):
+            return
+        active = next((root for root in roots.roots or () if root.active), None)
+        now = self._wall()
+        if trusted.isdisjoint(entry.authorities):
+            # One that is just made may be ahead of what we know of the roots
+            age = asyncio.get_running_loop().time() - entry.fetched_at
+            entry.forced_at = now + max(0.0, RETRY_S_MIN - age)
+        elif active is None or active.signing_key_id == entry.signer:
+            if not entry.refusals:
+                entry.forced_at, entry.rotation_at = math.inf, 0.0
+        elif not entry.rotation_at:
+            entry.rotation_at = now
+            uri = entry.cert.service_uri if entry.cert else ""
+            has_moved = uri and not uri.startswith(f"spiffe://{roots.trust_domain.lower()}/")
+            entry.forced_at = now + self._rng.uniform(0, MOVED_SPREAD_S if has_moved else SPREAD_S)
+
+    def _postpone(self, entry: _Entry, error: Exception) -> None:
+        now = self._wall()
+        if RATE_LIMITED in str(error):  # Consul's servers add a prefix when they forward
+            entry.rotation_at = entry.rotation_at or now
+            entry.refusals += 1
+            window = entry.rotation_at + entry.refusals * SPREAD_S
+            entry.forced_at = max(window, now) + self._rng.uniform(0, SPREAD_S)
+            entry.renew_at = max(entry.renew_at, entry.forced_at)
+            return
+        name = entry.request.service or entry.request.agent
+        level = logging.DEBUG if entry.failures else logging.WARNING
+        log.log(level, "leaf certificate of %s cannot be renewed, will retry: %s", name, error)
+        delay = min(RETRY_S_MIN * 2**entry.failures, RETRY_S_MAX)
+        entry.failures = min(entry.failures + 1, 16)
+        entry.forced_at = entry.renew_at = now + self._rng.uniform(delay / 2, delay)
+
+    async def _trusted(self, roots: IndexedCARoots) -> frozenset[str]:
+        """The key ids of the trusted roots."""
+        pems = tuple(root.root_cert for root in roots.roots or ())
+        if self._trust[0] != pems:
+            self._trust = pems, await asyncio.to_thread(key_ids, pems)
+        return self._trust[1]

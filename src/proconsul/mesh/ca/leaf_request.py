@@ -1,0 +1,65 @@
+"""What a request for a leaf certificate contains, and who has signed a chain.
+
+The functions take long enough for a thread, and load the X.509 library, which only agents with leaves need.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv6Address
+
+from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, AgentId, SpiffeServiceId
+
+LOCAL_NAMES = ("localhost",)
+LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
+
+
+@dataclass(frozen=True, slots=True)
+class LeafRequest:
+    """Either `service` or `agent` is set. Requests with different tokens are different requests."""
+
+    datacenter: str
+    service: str = ""
+    agent: str = ""
+    dns_names: tuple[str, ...] = ()
+    addresses: tuple[IPv4Address | IPv6Address, ...] = ()
+    token: str = field(default="", repr=False)
+
+    def identity(self, trust_domain: str) -> SpiffeServiceId | AgentId:
+        """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""
+        if self.service:
+            return SpiffeServiceId(trust_domain, DEFAULT_NAMESPACE, self.datacenter, self.service)
+        if self.agent:
+            return AgentId(trust_domain, self.datacenter, self.agent)
+        raise DomainError("URI must be either service or agent")
+
+
+def key_ids(pems: tuple[str, ...]) -> frozenset[str]:
+    """The key IDs of certificates."""
+    from proconsul.pki.certificates import facts_of
+
+    return frozenset(facts_of(pem).subject_key_id for pem in pems)
+
+
+def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
+    """The key ID of the CA that signed the leaf, and those of all CAs in the chain."""
+    from proconsul.pki.certificates import authorities_of
+
+    ids = authorities_of(chain_pem)
+    return ids[0], frozenset(ids)
+
+
+def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
+    """A new private key and the signing request for it, in PEM."""
+    from proconsul.pki.ca import Subject, leaf_request
+    from proconsul.pki.certificates import key_pem_of
+    from proconsul.pki.mesh_keys import generate
+
+    identity, names = request.identity(trust_domain), request.dns_names
+    addresses = request.addresses
+    if isinstance(identity, AgentId):
+        names, addresses = (*LOCAL_NAMES, *names), (*LOCAL_ADDRESSES, *addresses)
+    key = generate()
+    subject = Subject(identity.common_name, identity.uri, names, addresses)
+    return key_pem_of(key), leaf_request(subject, key)

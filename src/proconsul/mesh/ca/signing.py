@@ -1,0 +1,147 @@
+"""Signs leaf certificates (`Server.SignCertificate`).
+
+This module decides what a certificate may contain, whatever the request asks for: one identity of this trust
+domain and datacenter, and no name that belongs to a server.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from proconsul.domain.federation.states import raw_time
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import spiffe
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.spiffe import NAMES_MAX, AgentId, SpiffeServiceId, leaf_dns_name
+from proconsul.domain.mesh.config_entries.kinds import IngressGatewayConfigEntry
+from proconsul.domain.mesh.gateways import services_behind
+from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError
+from proconsul.runtime.workers import compute
+
+if TYPE_CHECKING:
+    from proconsul.pki.certificates import RequestedNames
+
+SECOND_NS = 1_000_000_000
+
+
+class LeafSigner:
+    """Signs with the datacenter's CA."""
+
+    def __init__(self, authority: CertificateAuthority) -> None:
+        self._authority = authority
+        identity = authority.context.config.identity
+        self._datacenter, self._domain = identity.datacenter, identity.domain.rstrip(".").lower()
+
+    async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
+        """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's messages."""
+        found, _ = await self._read(request_pem)
+        return found
+
+    async def _read(self, request_pem: str) -> tuple[SpiffeServiceId | AgentId, RequestedNames]:
+        """Returns the identity and the names that a request asks for. Raises `CaError`."""
+
+        def read() -> RequestedNames:
+            # X.509 costs memory and time. It is imported only when something is signed, in a thread.
+            from proconsul.pki.certificates import load_request, requested_names
+
+            return requested_names(load_request(request_pem)[0])
+
+        names = await compute(read)
+        if len(names.uris) != 1:
+            # Consul checked only the first one, and signed all of them (CVE-2022-40716)
+            raise CaError(f"CSR SAN contains an invalid number of URIs: {len(names.uris)}")
+        found = spiffe.parse(names.uris[0])
+        if not isinstance(found, SpiffeServiceId | AgentId) or not spiffe.reads_back(found):
+            raise CaError("SPIFFE ID in CSR must be a service or agent ID")
+        if isinstance(found, SpiffeServiceId) and found.namespace != spiffe.DEFAULT_NAMESPACE:
+            raise CaError(
+                f"SPIFFE ID in CSR has the namespace {found.namespace}: use default, there is no other"
+            )
+        if found.datacenter != self._datacenter:
+            raise CaError(
+                f"SPIFFE ID in CSR from a different datacenter: {found.datacenter}, "
+                f"we are {self._datacenter}"
+            )
+        if names.others:
+            raise CaError("CSR asks for names that are no URIs, DNS names or IP addresses")
+        if names.addresses and isinstance(found, SpiffeServiceId):
+            raise CaError("CSR of a service asks for IP addresses, which only agents get")
+        if len(names.dns) + len(names.addresses) > NAMES_MAX:
+            raise CaError(f"CSR asks for more than {NAMES_MAX} names")
+        service = found.service if isinstance(found, SpiffeServiceId) else ""
+        hosts = self._ingress_hosts(service) if service and names.dns else set()
+        dns = dict.fromkeys(
+            leaf_dns_name(name, self._domain, service, is_ingress_host=_plain_host(name) in hosts)
+            for name in names.dns
+        )
+        return found, replace(names, dns=tuple(dns))
+
+    def _ingress_hosts(self, service: str) -> set[str]:
+        """Returns the hosts for which an operator has configured `service` as an ingress gateway with TLS."""
+        entries = self._authority.context.store.config_entries
+        entry = entries.of_type(IngressGatewayConfigEntry, service).value
+        # The lookup ignores the case of letters, but ACLs do not.
+        if entry is None or entry.name != service:
+            return set()
+        ports = entry.certified_ports()
+        links = (link for link in services_behind(entry) if link.port in ports)
+        return {_plain_host(host) for link in links for host in link.hosts or ()}
+
+    async def sign(self, request_pem: str, identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
+        """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
+        _, names = await self._read(request_pem)
+        from proconsul.pki.ca import Subject
+
+        authority = self._authority
+        authority.active_root()  # raises before there is a CA
+        provider = authority.provider()
+        trust = provider.trust
+        # agents ask for their first certificate before they know the trust domain
+        if isinstance(identity, SpiffeServiceId) and not trust.can_sign(identity):
+            raise CaError(
+                f"SPIFFE ID in CSR from a different trust domain: {identity.host}, "
+                f"we are {trust.host}"
+            )
+        identity = replace(identity, host=trust.host)
+        async with authority.limits.admitted(provider.config):
+            if (signer := authority.signer()) is None:
+                raise CaError(NOT_INITIALIZED)
+            root = signer.root_in(authority.context.store.connect.roots().value) or ca.CARoot()
+            subject = Subject(identity.common_name, identity.uri, names.dns, names.addresses)
+            leaf = await provider.sign_leaf(request_pem, subject, signer)
+
+        def read() -> tuple[str, str, int, int]:
+            from proconsul.pki import ca as x509
+            from proconsul.pki.certificates import facts_of
+
+            facts = facts_of(leaf)
+            serial = facts.serial.to_bytes((facts.serial.bit_length() + 7) // 8, "big").hex(":")
+            begins, ends = int(facts.not_before.timestamp()), int(facts.not_after.timestamp())
+            chain = x509.chain(leaf, signer.intermediate_cert, root.intermediate_certs or [])
+            return serial, chain, begins, ends
+
+        serial, chain, begins, ends = await compute(read)
+        index = await authority.context.apply(
+            MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
+            may_ignore=True,
+        )  # fmt: skip
+        is_service = isinstance(identity, SpiffeServiceId)
+        return ca.IssuedCert(
+            serial_number=serial,
+            cert_pem=chain,
+            service=identity.service if isinstance(identity, SpiffeServiceId) else "",
+            service_uri=identity.uri if is_service else "",
+            agent=identity.agent if isinstance(identity, AgentId) else "",
+            agent_uri="" if is_service else identity.uri,
+            raw_valid_after=raw_time(begins * SECOND_NS),
+            raw_valid_before=raw_time(ends * SECOND_NS),
+            create_index=int(index),
+            modify_index=int(index),
+        )
+
+
+def _plain_host(host: str) -> str:
+    return host.partition(":")[0].lower().removesuffix(".")

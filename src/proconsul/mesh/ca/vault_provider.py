@@ -1,0 +1,188 @@
+"""Vault as the provider of the CA, with the mounts and policies of agent/connect/ca/provider_vault.go.
+
+No key leaves Vault. Every datacenter signs leaves with an intermediate, the primary too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from typing import Self
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.spiffe import authority_common_name
+from proconsul.domain.mesh.ca.vault_config import Mount, VaultConfig
+from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, CaProvider, Sign
+from proconsul.mesh.ca.vault_client import VaultData, VaultError
+from proconsul.mesh.ca.vault_keys import ROLE, ROLE_SETTINGS, VaultKey
+from proconsul.runtime.workers import load
+
+log = logging.getLogger("proconsul.connect.ca")
+
+
+class VaultProvider(CaProvider, frozen=True):
+    """`root` is the certificate under which a primary signs. Methods raise `ProconsulError`."""
+
+    vault: VaultConfig
+    root: str
+
+    @property
+    @override
+    def id(self) -> str:
+        mount, config = self.vault.intermediate, self.config
+        place = f"{self.vault.access.address},{mount.namespace},{mount.path}"
+        root = self.root.strip() if self.is_primary else ""
+        what = f"{place},{config.private_key_type},{config.private_key_bits},{root}"
+        prefix = ca.VAULT_PRIMARY_STATE if self.is_primary else ca.VAULT_STATE
+        return prefix + hashlib.sha256(what.encode()).hexdigest()
+
+    @override
+    async def prepared(self) -> Self:
+        await self.vault_keys.client(self.vault.access).renew_token()
+        await self._prepare_intermediate_mount()
+        if not self.is_primary:
+            return self
+        return replace(self, root=await self.read_root() or await self.generate_root())
+
+    @override
+    async def has_key(self) -> bool:
+        return self.state is not None and await self.vault_keys.exists(self.state.private_key)
+
+    # -- the root --------------------------------------------------------------------------
+
+    async def read_root(self) -> str:
+        """Returns the root mount's certificate, followed by its issuers; empty if it has none."""
+        await load("proconsul.pki.ca")
+        from proconsul.pki.certificates import check_root_chain, facts_of
+
+        if not self.vault.root.path:
+            raise CaError("a primary needs RootPKIPath: add it with `connect ca set-config`")
+        try:
+            pem = (await self._call(self.vault.root, "cert/ca_chain")).certificate
+        except VaultError as error:
+            # Anybody may read this path, so 403 means that nothing is mounted there.
+            if error.status in (403, 404) or "no default issuer" in str(error):
+                return ""
+            raise
+        if not pem:
+            return ""
+        await asyncio.to_thread(check_root_chain, pem)
+        is_known = self.root and facts_of(self.root).fingerprint == facts_of(pem).fingerprint
+        return self.root if is_known else f"{pem.strip()}\n"
+
+    async def generate_root(self) -> str:
+        """Creates a root in Vault, and returns it."""
+        await load("proconsul.pki.ca")
+        ttl = f"{self.config.root_ttl_ns // 10**9}s"
+        body = {**self._names(is_root=True), **self._key_type(), "ttl": ttl}
+        await self._write_mounted(self.vault.root, ttl, "root/generate/internal", body)
+        return await self.read_root()
+
+    @override
+    async def make_root(self) -> None:
+        """Makes sure that there is an intermediate under `root` in the first half of its life."""
+        if not await self.has_key() or await self.renewal_due_s() <= 0:
+            await self.save(await self.new_intermediate(self.root, self.sign_intermediate))
+
+    @override
+    async def sign_intermediate(self, request_pem: str) -> str:
+        await load("proconsul.pki.ca")
+        from proconsul.pki.ca import load_authority_request
+
+        if not self.root or not self.vault.root.path:
+            raise CaError(NOT_INITIALIZED)
+        await asyncio.to_thread(load_authority_request, request_pem, self.trust)
+        ttl = self.vault_keys.ttl(self.config.intermediate_ttl_ns, self.root)
+        body = {**self._names(), "csr": request_pem, "max_path_length": 0, "ttl": ttl}
+        return await self._signed_by_root("root/sign-intermediate", body)
+
+    @override
+    async def cross_sign(self, new_root_pem: str) -> str:
+        return await self._signed_by_root("root/sign-self-issued", {"certificate": new_root_pem})
+
+    async def _signed_by_root(self, path: str, body: object) -> str:
+        from proconsul.pki.certificates import facts_of
+
+        if await self.read_root() != self.root:
+            raise self.other_root()
+        pem = (await self._call(self.vault.root, path, body)).certificate
+        if facts_of(pem).authority_key_id != facts_of(self.root).subject_key_id:
+            raise self.other_root()
+        return f"{pem.strip()}\n"
+
+    def other_root(self) -> CaError:
+        return CaError(
+            f"RootPKIPath {self.vault.root.path} in Vault does not have the mesh's active root: "
+            "correct or confirm the path with `connect ca set-config`"
+        )
+
+    # -- the intermediate ------------------------------------------------------------------
+
+    @override
+    async def new_intermediate(self, root_pem: str, sign: Sign) -> ca.CAConsulProviderState:
+        await load("proconsul.pki.ca")
+        mount = self.vault.intermediate
+        await self._prepare_intermediate_mount()
+        body = {**self._names(), **self._key_type()}
+        created = await self._call(mount, "intermediate/generate/internal", body)
+        if not created.key_id:
+            raise VaultError("the new key has no ID: use Vault 1.11 or later")
+        key = VaultKey(self.vault.access, mount, created.key_id)
+        try:
+            pem = await self.certified(created.csr, root_pem, sign)
+            imported = await self._call(mount, "intermediate/set-signed", {"certificate": pem})
+        except BaseException:
+            self.vault_keys.retired.append(key.encode())
+            raise
+        issuers = {key_id: issuer for issuer, key_id in (imported.mapping or {}).items()}
+        if key.key_id not in issuers:
+            raise VaultError(f"{mount.path} has not imported the new intermediate")
+        reference = replace(key, issuer_id=issuers[key.key_id]).encode()
+        return ca.CAConsulProviderState(
+            id=self.id, private_key=reference, root_cert=root_pem, intermediate_cert=pem
+        )
+
+    async def _prepare_intermediate_mount(self) -> None:
+        mount, ttl = self.vault.intermediate, f"{self.config.intermediate_ttl_ns // 10**9}s"
+        await self._write_mounted(mount, ttl, f"roles/{ROLE}", ROLE_SETTINGS)
+        try:
+            await self._call(_mounts(mount), f"{mount.path}/tune", {"max_lease_ttl": ttl})
+        except VaultError as error:  # Vault's operators may manage the mount themselves
+            log.warning("could not set max_lease_ttl of %s to %s: %s", mount.path, ttl, error)
+
+    # -- requests --------------------------------------------------------------------------
+
+    async def _write_mounted(self, mount: Mount, ttl: str, path: str, body: object) -> VaultData:
+        """Writes to a PKI engine, and mounts it first if it does not exist."""
+        try:
+            return await self._call(mount, path, body)
+        except VaultError as error:
+            if error.status != 404:
+                raise
+        engine = {"type": "pki", "description": "service mesh", "config": {"max_lease_ttl": ttl}}
+        await self._call(_mounts(mount), mount.path, engine)
+        return await self._call(mount, path, body)
+
+    async def _call(self, mount: Mount, path: str, body: object = None) -> VaultData:
+        return await self.vault_keys.client(self.vault.access).call(mount, path, body)
+
+    def _names(self, *, is_root: bool = False) -> dict[str, object]:
+        from proconsul.pki.mesh_keys import compact_id
+
+        name = authority_common_name(compact_id(), self.trust.cluster_id, primary=is_root)
+        return {
+            "common_name": name,
+            "exclude_cn_from_sans": True,
+            "uri_sans": self.trust.uri,
+        }
+
+    def _key_type(self) -> dict[str, object]:
+        return {"key_type": self.config.private_key_type, "key_bits": self.config.private_key_bits}
+
+
+def _mounts(mount: Mount) -> Mount:
+    return replace(mount, path="sys/mounts")

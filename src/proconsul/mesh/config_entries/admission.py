@@ -1,0 +1,99 @@
+"""The leader's checks of a config entry, in addition to Consul's rules.
+
+The state machine compiles discovery chains whatever they cost, because Consul's servers do. The leader
+therefore refuses a change that makes a chain too large, before it proposes it.
+
+Lookups of entries ignore upper and lower case, but ACL rules do not. A caller therefore needs the permissions
+for every spelling of a name that is in use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from proconsul.acl.filtering import require
+from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.discovery_chain.graph import (
+    COST_MAX,
+    ChainError,
+    ChainTooLargeError,
+    Graph,
+)
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.gateways import services_behind
+from proconsul.server.reads import RequestError, refuse
+from proconsul.state.config_graph import affected_chains, permissive_problem
+from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+from proconsul.util.nesting import VALUE_BYTES
+from proconsul.util.steps import Steps
+
+OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+OF_SERVICES = (c.SERVICE_DEFAULTS, c.SERVICE_FAILOVER, *OF_CHAINS)
+TOTAL_COST_MAX = 4 * COST_MAX
+"""The limit for all chains that the state machine compiles for one change, which it does synchronously.
+Thousands of small entries may each lead to the same large chain."""
+WILDCARD_ROWS_MAX, SERVICES_MIN = 100_000, 1000
+"""A listener for `*` has a row for each service. A small catalog counts as `SERVICES_MIN`, as it may grow."""
+
+
+def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
+    """Raises `PermissionDeniedError` unless a permission holds for a service, however its entries spell
+    it."""
+    entries = (store.config_entries.find(kind, service) for kind in OF_SERVICES)
+    require(all(map(allows, {service, *(entry.name for entry in entries if entry is not None)})))
+
+
+def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if the rows that every server derives from the entry would be too large."""
+    wildcards = sum(row.service.name == c.WILDCARD for row in services_behind(entry))
+    wildcards_max = WILDCARD_ROWS_MAX // max(len(store.tables.service_names), SERVICES_MIN) or 1
+    if wildcards > wildcards_max:
+        raise RequestError(
+            f"{wildcards} wildcards are too many, at most {wildcards_max} are allowed: name the services"
+        )
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        meta = size_of(entry.meta)
+        copies = (meta.chars + VALUE_BYTES * meta.values) * len(entry.sources or ())
+        refuse(too_long("Meta in all Sources", copies, REPEATED_BYTES_MAX))
+
+
+def check_permissive(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if the entry turns permissive mode on, and the entry `mesh` does not allow it."""
+    refuse(permissive_problem(store.tables, entry))
+
+
+def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = False) -> Steps[None]:
+    """Raises `ChainTooLargeError` if the change of a normalised entry would make a chain too large.
+
+    Other errors of chains are left to the state, which finds them at the same small cost.
+    """
+    if entry.kind not in OF_SERVICES:
+        return
+
+    def lookup(kind: str, name: str) -> c.ConfigEntry | None:
+        if kind == entry.kind and go_lower(name) == go_lower(entry.name):
+            return None if deleted else entry
+        return store.config_entries.find(kind, name)
+
+    entries = ChainEntries.of(lookup)
+    compiled, _ = affected_chains(store.tables, entry.kind, entry.name, None)
+    indirect = set(store.config_entries.leading_to(entry.name)) - compiled
+    cost = 0
+    for service in [*sorted(compiled), *sorted(indirect)]:
+        graph = Graph(service, "dc1", entries, cost_max=COST_MAX)
+        try:
+            graph.spend_on_routes(graph.assemble())
+        except ChainTooLargeError:
+            raise
+        except ChainError:
+            pass
+        cost += graph.cost
+        if cost > TOTAL_COST_MAX and service in compiled:
+            raise ChainTooLargeError(
+                f"the {len(compiled)} discovery chains that depend on {go_quote(entry.name)} are too large "
+                "together: simplify or delete entries that refer to it"
+            )
+        yield

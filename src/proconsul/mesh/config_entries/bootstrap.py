@@ -1,0 +1,65 @@
+"""The config entries that a new primary datacenter begins with (`config_entries.bootstrap`)."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from proconsul.domain.later_use import unstorable
+from proconsul.domain.mesh.config_entries.kinds import (
+    LATER_KINDS,
+    MESH,
+    SERVICE_INTENTIONS,
+    UPSERT_CAS,
+    ConfigEntry,
+)
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.mesh.config_entries.admission import check_permissive
+from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
+from proconsul.server.reads import RequestError
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.server.central_config")
+
+
+async def bootstrap_config_entries(context: ServerContext) -> None:
+    """Writes the entries that do not exist yet, in the primary only. Raises `ProconsulError`."""
+    if not context.config.identity.is_primary:
+        return
+    # `mesh` comes first, as it may allow permissive mode. Intentions come last, as they need the protocols.
+    entries = context.config.config_entries
+    for entry in sorted(
+        entries, key=lambda entry: (entry.kind != MESH, entry.kind == SERVICE_INTENTIONS)
+    ):
+        if context.store.config_entries.get(entry.kind, entry.name).value is not None:
+            continue
+        if entry.KIND in LATER_KINDS and not _can_have(context, entry):
+            continue
+        try:
+            check_permissive(context.store, entry)
+            if problem := unstorable(entry, context.datacenter, context.level()):
+                raise RequestError(problem)
+        except RequestError as error:
+            log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
+            continue
+        request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
+        if await commit_entry(context, request) is True:
+            log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
+
+
+def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
+    """Returns False if a later kind cannot be stored.
+
+    It only logs errors, because raising one would leave the datacenter without a leader.
+    Permissions for a service without HTTP are stored nevertheless, since they then deny.
+    """
+    try:
+        refuse_beside_consul(context, entry.KIND)
+        check_fit(context.store, entry)
+    except RequestError as error:
+        log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
+    return context.level() >= entry.LEVEL

@@ -1,0 +1,31 @@
+"""Names the permission that a token lacks for a config entry. The entries themselves decide on access."""
+
+from __future__ import annotations
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.rules import WRITE, PolicyRules
+from proconsul.domain.errors import MissingPermissionError
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS, ConfigEntry
+
+_MESH_ONLY = Authorizer(PolicyRules(mesh=WRITE), default_allow=False)
+
+
+def read_denied(entry: ConfigEntry) -> MissingPermissionError:
+    """Returns the error for a requested entry whose `can_read` is False."""
+    if entry.can_read(_MESH_ONLY):
+        return MissingPermissionError("mesh:read")
+    return MissingPermissionError(f"{_resource(entry)}:read", entry.name)
+
+
+def write_denied(entry: ConfigEntry, authorizer: Authorizer) -> MissingPermissionError:
+    """Returns the error for a submitted entry whose `can_write` is False."""
+    if entry.can_write(_MESH_ONLY):
+        return MissingPermissionError("mesh:write")
+    unreadable = [name for name in entry.related_services() if not authorizer.service_read(name)]
+    if unreadable and authorizer.service_write(entry.name):
+        return MissingPermissionError("service:read", min(unreadable))
+    return MissingPermissionError(f"{_resource(entry)}:write", entry.name)
+
+
+def _resource(entry: ConfigEntry) -> str:
+    return "intention" if entry.KIND == SERVICE_INTENTIONS else "service"

@@ -1,0 +1,108 @@
+"""`DiscoveryChain.Get` (agent/consul/discovery_chain_endpoint.go)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.acl.filtering import AclFilter
+from proconsul.domain.catalog.bounds import long_name
+from proconsul.domain.catalog.nearest import RANKING
+from proconsul.domain.errors import CONNECT_DISABLED
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.types import (
+    ChainEntries,
+    CompileRequest,
+    DiscoveryChainResponse,
+)
+from proconsul.domain.mesh.requests import DiscoveryChainRequest
+from proconsul.mesh.config_entries.admission import require_for_entries
+from proconsul.reads.query_cache import ScanResult
+from proconsul.rpc.table import Call
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, Scanner, refuse
+from proconsul.state import virtual_ips
+from proconsul.state.watch import QueryResult
+
+
+class DiscoveryChain:
+    """Answers where requests for a service go."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._scanner = Scanner(context)
+
+    async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
+        call.authorizer.require("service:read", request.name)
+        if not request.name:
+            raise RequestError("Must provide service name")
+        refuse(
+            long_name(
+                Name=request.name,
+                EvaluateInDatacenter=request.evaluate_in_datacenter,
+                OverrideProtocol=request.override_protocol,
+                OverrideMeshGateway=request.override_mesh_gateway.mode,
+            )
+        )
+        store = self._context.store
+
+        def query(_acl: AclFilter) -> ScanResult:
+            require_for_entries(store, request.name, call.authorizer.service_read)
+            found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
+            ranking = store.metadata.get(RANKING)
+            watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
+            index = max(found.index, ranking.index, store.connect.trust_domain_index)
+            if self._partition(request):
+                addresses = store.virtual_ips_version()
+                index, watch = max(index, addresses.index), watch.merged(addresses.watch)
+            entries = ChainEntries.of(store.config_entries.find)
+            if request.without_nearest:
+                entries = replace(entries, failover=lambda _service: None)
+            return QueryResult(index, self._compiled(request, entries), watch)
+
+        return await self._scanner.scan(
+            "Get", request, call, query, DiscoveryChainResponse, until_changed=True
+        )
+
+    def _partition(self, request: DiscoveryChainRequest) -> str:
+        return "default" if request.any_form or request.evaluate_in_partition is not UNSET else ""
+
+    def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:
+        config = self._context.store.connect.config().value
+        if config is None:
+            raise RequestError("no cluster ca config setup")
+        if not config.cluster_id:
+            raise RequestError("no cluster trust domain setup")
+        here = self._context.datacenter
+        compiled = compile_chain(
+            CompileRequest(
+                service=request.name,
+                datacenter=request.evaluate_in_datacenter or here,
+                trust_domain=f"{config.cluster_id}.consul",
+                use_datacenter=here,
+                override_mesh_gateway=request.override_mesh_gateway.mode,
+                override_protocol=request.override_protocol,
+                override_connect_timeout_ns=request.override_connect_timeout_ns,
+                ranking=self._context.store.metadata.get(RANKING).value or (),
+                partition=self._partition(request),
+            ),
+            entries,
+        )
+        if compiled.partition and (
+            row := virtual_ips.find(self._context.store.tables, request.name)
+        ):
+            compiled = replace(
+                compiled,
+                auto_virtual_ips=[row.address],
+                manual_virtual_ips=list(row.manual_ips or ()),
+            )
+        return {"chain": compiled}
+
+    def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
+        """Refuses requests if Connect is disabled, before they are forwarded."""
+        if not self._context.config.connect_enabled:
+            raise RequestError(CONNECT_DISABLED)
+        return request

@@ -1,0 +1,185 @@
+"""Writes `service-intentions` entries, and checks that they suit the servers and the state (ADR 14).
+
+The leader makes these checks, since the state machine does so only under the rules of Consul 1.9 and later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from proconsul.acl.filtering import require
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import encode
+from proconsul.domain.catalog.bounds import excess_in_entry
+from proconsul.domain.levels import Level
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.intentions.entries import source_of
+from proconsul.domain.mesh.intentions.types import ALLOW, Intention, completed
+from proconsul.mesh.config_entries.jwt_providers import require_providers, require_unused
+from proconsul.runtime.workers import compute
+from proconsul.server.reads import RequestError
+from proconsul.state.errors import StateError
+from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+
+_INLINE_BYTES_MAX = 8192
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+
+async def validate_entry(entry: c.ConfigEntry) -> None:
+    """Raises `InvalidEntryError`. Large entries, and permissions with their patterns, use a thread."""
+    sources = entry.sources if isinstance(entry, c.ServiceIntentionsConfigEntry) else None
+    if len(encode(entry)) > _INLINE_BYTES_MAX or any(
+        source.permissions for source in sources or ()
+    ):
+        await compute(entry.validate)
+    else:
+        entry.validate()
+
+
+async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> Any:
+    """Commits a change of an entry of any kind, in a command that cannot stop a server of Consul.
+
+    The log must also suit a server that joins later, which may be Consul 1.8 until intentions are migrated.
+    Raises `StateError` if a server in Raft may have the entry, but would have to skip the command.
+    """
+    level, kind = context.level(), request.entry.KIND
+    needed = c.ENTRY_TYPES.get(kind, request.entry).LEVEL
+    if Level.CONSUL_1_8 < level < needed and kind != c.SERVICE_FAILOVER:
+        raise StateError(
+            f"proconsul cannot change {kind} entries beside a server of {level.label}: "
+            "let that server lead, or replace it"
+        )
+    if level is Level.PROCONSUL:
+        level = Level.CONSUL_1_16 if context.store.tables.intentions_migrated else Level.CONSUL_1_8
+    if level < needed:
+        return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
+    return await context.apply(MessageType.CONFIG_ENTRY, request)
+
+
+def refuse_beside_consul(context: ServerContext, kind: str) -> None:
+    """Raises `RequestError` if a server of this datacenter could not read entries of this kind."""
+    if kind in c.LATER_KINDS and (level := context.level()) < c.ENTRY_TYPES[kind].LEVEL:
+        is_intentions = kind == c.SERVICE_INTENTIONS
+        raise RequestError(
+            f"{kind}{'' if is_intentions else ' entries'} are refused, because a server of datacenter "
+            f"{context.datacenter} runs {level.label}, which cannot read them, or is missing in gossip. "
+            "Replace or remove the servers without the tag proconsul in `members -detailed`"
+            + (". Until then, use `intention create`" if is_intentions else "")
+        )
+
+
+def check_fit(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if writing this normalised entry of any kind would break an intention.
+
+    To check the deletion of defaults or of a provider, pass an empty entry.
+    """
+    concerned: Sequence[c.ServiceIntentionsConfigEntry | None] = ()
+    match entry:
+        case c.ServiceIntentionsConfigEntry():
+            _check_spelling(store, entry)
+            require_providers(store, entry)
+            concerned = [entry]
+        case c.JWTProviderConfigEntry(json_web_key_set=None):
+            require_unused(store, entry.name)
+        case c.ServiceConfigEntry():
+            concerned = [store.intentions.entry(entry.name)]
+        case c.ProxyConfigEntry():
+            concerned = store.intentions.stored().value.entries
+        case _:
+            return
+    for destination in filter(None, concerned):
+        protocol = _protocol(store, destination.name, entry)
+        has_permissions = any(source.permissions for source in destination.sources or ())
+        if has_permissions and protocol not in HTTP_PROTOCOLS:
+            raise RequestError(
+                f"service {go_quote(destination.name)} has protocol {go_quote(protocol)}, which is "
+                "incompatible with L7 intentions permissions: its service-defaults need the protocol "
+                "http, http2 or grpc for as long as its service-intentions have Permissions"
+            )
+
+
+def _protocol(store: Store, service: str, proposed: c.ConfigEntry) -> str:
+    """Returns the protocol that the proxies of a service will get once `proposed` is written."""
+    defaults = store.config_entries.of_type(c.ServiceConfigEntry, service).value
+    proxy = store.config_entries.of_type(c.ProxyConfigEntry, c.PROXY_CONFIG_GLOBAL).value
+    defaults = proposed if isinstance(proposed, c.ServiceConfigEntry) else defaults
+    proxy = proposed if isinstance(proposed, c.ProxyConfigEntry) else proxy
+    return protocol_of(defaults if defaults and defaults.protocol else None, proxy)
+
+
+def _check_spelling(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None:
+    """Without this check, a token for `DB` could hide a denial for `db`."""
+    for source in entry.sources or ():
+        pair = completed(Intention(source_name=source.name, destination_name=entry.name))
+        row = store.intentions.row_between(pair)
+        if row and (row.source_name, row.destination_name) != (source.name, entry.name):
+            raise RequestError(
+                f"an intention from {go_quote(source.name)} to {go_quote(entry.name)} exists in another "
+                "case of letters: use its spelling, or delete it"
+            )
+
+
+def _require_no_bound_rows(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None:
+    """Without this check, deleting the last source would let other callers in without the entry's JWT."""
+    for row in store.intentions.stored().value.rows:
+        if row.destination_name == entry.name and row.action == ALLOW:
+            raise RequestError(
+                f"the JWT of the service-intentions {go_quote(entry.name)} also applies to "
+                f"{go_quote(row.source_name)}: add that source to the entry, or delete the whole entry"
+            )
+
+
+async def change_source(
+    context: ServerContext, old: Intention, new: Intention | None, authorizer: Authorizer
+) -> None:
+    """Replaces the source with the services of `old`, which need not exist. Raises `ProconsulError`.
+
+    None deletes it. The entry is deleted with its last source.
+    """
+    name = (new or old).destination_name
+    stored = context.store.intentions.entry(name)
+    entry = stored or c.ServiceIntentionsConfigEntry(name=name)
+    require(entry.can_write(authorizer), "intention:write")
+    if entry.name != name:
+        raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
+    sources = [s for s in entry.sources or () if s.name != old.source_name or not s.is_local]
+    if new is not None:
+        source = source_of(replace(new, meta=None) if new.meta == entry.meta else new)
+        sources = [
+            s for s in sources if go_lower(s.name) != go_lower(source.name) or not s.is_local
+        ]
+        sources.append(source)
+        if problem := excess_in_entry(replace(entry, sources=sources)):
+            raise RequestError(problem)
+        # The other sources may be Consul's, and need not pass our stricter rules.
+        await validate_entry(
+            replace(entry, namespace=new.destination_namespace).with_sources([source])
+        )
+    if not sources and entry.jwt and entry.jwt.providers:
+        _require_no_bound_rows(context.store, entry)
+    op = c.UPSERT if sources else c.DELETE
+    request = ConfigEntryRequest(op, context.datacenter, entry.with_sources(sources))
+    if new is not None:
+        check_fit(context.store, request.entry)
+    await context.settled(MessageType.SERVICE_INTENTIONS, request)
+    if new is not None:
+        refuse_beside_consul(context, c.SERVICE_INTENTIONS)
+    if (
+        Level.CONSUL_1_8 < context.level() < Level.PROCONSUL
+        and not context.store.intentions.is_migrated
+    ):
+        raise RequestError("the intentions are being migrated to config entries: try again")
+    if context.store.intentions.entry(name) is not stored:
+        raise RequestError(f"service-intentions {go_quote(name)} was changed meanwhile: try again")
+    await commit_entry(context, request)

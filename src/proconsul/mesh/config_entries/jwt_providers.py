@@ -1,0 +1,65 @@
+"""The references from intentions to `jwt-provider` entries.
+
+The leader's checks catch mistakes. Safety does not depend on them: a missing provider verifies no token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
+from proconsul.domain.mesh.config_entries.kinds import (
+    JWTProviderConfigEntry,
+    ServiceIntentionsConfigEntry,
+)
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.server.reads import RequestError
+from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
+
+
+def providers_for(
+    store: Store, intentions: Iterable[Intention], authorizer: Authorizer
+) -> Steps[list[JWTProviderConfigEntry]]:
+    """Returns the providers that intentions name. Those that the caller may not read have only a name.
+
+    A change of a provider raises the index of intentions, as every kind does that Consul 1.8 lacks.
+    """
+    names: set[str] = set()
+    for intention in intentions:
+        if intention.jwt or intention.permissions:
+            names |= provider_names(intention.jwt, intention.permissions or ())
+            yield
+    return [
+        entry if entry.can_read(authorizer) else JWTProviderConfigEntry(name=name)
+        for name in sorted(names)
+        if (entry := _find(store, name))
+    ]
+
+
+def require_providers(store: Store, entry: ServiceIntentionsConfigEntry) -> None:
+    """Raises `RequestError` if the entry names a provider that does not exist."""
+    for name in sorted(entry.jwt_providers()):
+        if _find(store, name) is None:
+            raise RequestError(
+                f"Referenced JWT Provider does not exist. Provider Name: {name}. "
+                "Write its jwt-provider entry first"
+            )
+
+
+def require_unused(store: Store, provider: str) -> None:
+    """Raises `RequestError` if an intention names the provider."""
+    for entry in store.intentions.stored().value.entries:
+        if go_lower(provider) in map(go_lower, entry.jwt_providers()):
+            raise RequestError(
+                "cannot delete jwt provider config entry referenced by an intention: remove "
+                f"{go_quote(provider)} from the service-intentions {go_quote(entry.name)} first"
+            )
+
+
+def _find(store: Store, name: str) -> JWTProviderConfigEntry | None:
+    entry = store.config_entries.of_type(JWTProviderConfigEntry, name).value
+    return entry if entry and entry.name == name else None

@@ -1,0 +1,118 @@
+"""The leader routine that ranks the other datacenters for `service-failover` entries (ADR 24).
+
+It pings their servers by the route of all other calls, and stores the ranking in Raft when it changes. So
+all servers give the same order, and blocking queries notice a change. Without such entries it does nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+
+from proconsul.cluster.router import Router
+from proconsul.domain.catalog.nearest import RANKING, WINDOW, Neighbor, rank
+from proconsul.domain.mesh.config_entries.service_failover import (
+    NEAREST,
+    SERVICE_FAILOVER,
+    ServiceFailoverConfigEntry,
+)
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.transport.locator import exposed
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.routing.outages import PROBED_MAX, SERVERS_MAX, PingDestination
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
+
+log = logging.getLogger("proconsul.failover")
+
+INTERVAL_S = 2.0
+PING_TIMEOUT_S = 3.0
+"""Leaves time for a new connection through two gateways to another continent."""
+
+
+class Ranking:
+    """Measures, stores and serves the ranking of this datacenter."""
+
+    def __init__(self, context: ServerContext, router: Router, ping: PingDestination) -> None:
+        self._context, self._router, self._ping = context, router, ping
+
+    async def get(self, _request: DCSpecificRequest, _call: Call) -> list[Neighbor]:
+        """Needs no permission, like the coordinates of datacenters."""
+        return self._stored()
+
+    async def run(self) -> None:
+        """Keeps the ranking current until it is cancelled."""
+        clock, samples = asyncio.get_running_loop().time, dict[str, list[int | None]]()
+        while True:
+            next_round = clock() + INTERVAL_S
+            _, entries, watch = self._context.store.config_entries.all(SERVICE_FAILOVER)
+            is_needed = any(
+                isinstance(entry, ServiceFailoverConfigEntry) and entry.mode == NEAREST
+                for entry in entries
+            )
+            names = self._datacenters() if is_needed else []
+            measured = await run_concurrently("ranking", map(self._round_trip_ms, names))
+            samples = {
+                name: [*samples.get(name, ()), sample][-WINDOW:]
+                for name, sample in zip(names, measured, strict=True)
+            }
+            await self._store(samples)
+            if not is_needed:
+                await next_change([watch])
+            await asyncio.sleep(next_round - clock())
+
+    def _stored(self) -> list[Neighbor]:
+        return self._context.store.metadata.get(RANKING).value or []
+
+    def _datacenters(self) -> list[str]:
+        """Returns the datacenters to probe. The ranked ones come first, since gossip may invent others.
+
+        A restarted server knows federation states before it has rejoined the WAN pool.
+        """
+        context, known = self._context, self._router.datacenters()
+        ranked = [neighbor.datacenter for neighbor in self._stored()]
+        kept = [
+            name for name in ranked if name in known or context.store.federation.get(name).value
+        ]
+        names = dict.fromkeys([*kept, *known])
+        return [name for name in names if name != context.datacenter][:PROBED_MAX]
+
+    async def _round_trip_ms(self, datacenter: str) -> int | None:
+        """Returns the time until the first server responds, or None if none does."""
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        async with TaskScope("pings") as scope:
+            pings = [
+                scope.spawn(server.node, self._ping(server.destination, started + PING_TIMEOUT_S))
+                for server in self._router.servers(datacenter)[:SERVERS_MAX]
+            ]
+            for ping in asyncio.as_completed(pings):
+                if await ping:
+                    return max(math.ceil((clock() - started) * 1000), 1)
+        return None
+
+    async def _store(self, samples: dict[str, list[int | None]]) -> None:
+        context, previous = self._context, self._stored()
+        states = context.store.federation.all().value
+        behind = {state.datacenter for state in states if exposed(state.mesh_gateways or ())}
+        ranking = rank(previous, samples, context.datacenter, behind)
+        if ranking != previous:
+            await context.update_record(RANKING, lambda _: ranking or None)
+            log.info(
+                "the order of failover has changed: nearest=%s unreachable=%s",
+                ",".join(f"{n.datacenter}:{n.round_trip_ms}ms" for n in ranking if n.reachable),
+                ",".join(n.datacenter for n in ranking if not n.reachable),
+            )
+
+
+def datacenter_ranking(context: ServerContext, router: Router, ping: PingDestination) -> Subsystem:
+    """`Internal.NearestDatacenters`, and the routine behind it."""
+    ranking = Ranking(context, router, ping)
+    return Subsystem(
+        [Endpoint(methods.INTERNAL_NEAREST_DATACENTERS, Cost.POINT, ranking.get)],
+        leader_routines={"datacenter-ranking": ranking.run},
+    )

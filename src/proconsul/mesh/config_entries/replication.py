@@ -1,0 +1,162 @@
+"""Copies the primary's config entries into the Raft of a secondary (`agent/consul/config_replication.go`).
+
+The loop is `server.replication.replicator`'s. Contents are compared, so that a new leader does not rewrite
+what is equal: every write would wake every proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.domain.later_use import unsupported_fields_in
+from proconsul.domain.log.commands import check_command
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.messages import (
+    ConfigEntryRequest,
+    IndexedGenericConfigEntries,
+)
+from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.config_entries.intentions import commit_entry
+from proconsul.mesh.config_entries.transition import EntryOperation, content, key_of, plan
+from proconsul.rpc import methods
+from proconsul.server.replication.replicator import (
+    CANNOT_APPLY,
+    CANNOT_STORE,
+    NAMES_PER_LINE,
+    IncompleteCopyError,
+    Replicator,
+    RoundProgress,
+)
+from proconsul.state.errors import StateError
+from proconsul.util.errors import WireError
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+
+def replicator(context: ServerContext) -> Replicator:
+    """Returns the loop for the leader of a secondary datacenter."""
+    replica = ConfigEntryReplica(context)
+    return Replicator(
+        "config_entry", replica, context.primary.source("service"), context.metrics, time.time
+    )
+
+
+class ConfigEntryReplica:
+    """Copies config entries, except for `service-intentions`, which are copied with the other intentions."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+
+    async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
+        """`ConfigEntry.ListAll` of the primary."""
+        kinds = sorted({*c.ENTRY_TYPES, *OPAQUE_KINDS} - {c.SERVICE_INTENTIONS})
+        response = await self._context.primary.read(
+            methods.CONFIG_ENTRY_LIST_ALL,
+            DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
+        )
+        return response.index, response
+
+    async def commit(
+        self, rows: IndexedGenericConfigEntries, _last_index: int, progress: RoundProgress
+    ) -> None:
+        """Writes all entries that can be stored, then raises `StateError` if there are others.
+
+        Raises `IncompleteCopyError` if all are stored, but some use features that we lack.
+        """
+        stored = self._context.store.config_entries
+        wanted = rows.whole()
+        problems = await self._write_difference(wanted, progress)
+        if problems:
+            local = stored.all().value
+            reachable = (
+                e if _can_propose(e) else stored.find(e.kind, e.name) for e in rows.entries
+            )
+            if operations := await asyncio.to_thread(plan, local, list(filter(None, reachable))):
+                names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})
+                progress.log.info("changing dependent entries in several steps: %r", names)
+                await progress.apply(partial(self._apply, operations, progress))
+                problems = await self._write_difference(wanted, progress)
+        progress.begin(len(problems))
+        if problems:
+            shown = "; ".join(problems[:NAMES_PER_LINE])
+            raise StateError(f"{CANNOT_STORE} {len(problems)} of the config entries: {shown}")
+        lacking = [f"{row.kind}/{row.name}: {row.reason}" for row in rows.opaque]
+        lacking += [
+            f"{e.kind}/{e.name}: {path}" for e in rows.entries for path in unsupported_fields_in(e)
+        ]
+        if lacking:
+            raise IncompleteCopyError(
+                f"proconsul stores but {CANNOT_APPLY} {len(lacking)} of the config entries or their "
+                f"fields: {'; '.join(lacking[:NAMES_PER_LINE])}"
+            )
+
+    async def _write_difference(
+        self, wanted: list[c.ConfigEntry], progress: RoundProgress
+    ) -> list[str]:
+        """Writes each entry that differs with a command of its own. Returns the remaining refusals.
+
+        The state refuses entries that do not fit to the others yet. They are tried again after the others.
+        """
+        local = self._context.store.config_entries.replicated().whole()
+        gone, changed = difference(local, wanted)
+        progress.begin(len(gone) + len(changed))
+        pending = [(c.DELETE, entry) for entry in reversed(in_order(gone))]
+        pending += [(c.UPSERT, entry) for entry in in_order(changed)]
+        while True:
+            refused = []
+            for op, entry in pending:
+                try:
+                    await progress.apply(partial(self._apply, [(op, entry)], progress))
+                except StateError as error:
+                    refused.append((op, entry, error))
+            if len(refused) == len(pending):
+                return [f"{entry.kind}/{entry.name}: {error}" for _, entry, error in refused]
+            pending = [(op, entry) for op, entry, _ in refused]
+
+    async def _apply(self, operations: Sequence[EntryOperation], progress: RoundProgress) -> None:
+        for op, entry in operations:
+            request = ConfigEntryRequest(op, self._context.datacenter, entry)
+            if op != c.DELETE and (level := self._context.level()) < entry.LEVEL:
+                raise StateError(
+                    f"a server of this datacenter runs {level.label}, which cannot read this kind"
+                )
+            await commit_entry(self._context, request)
+            if op == c.DELETE:
+                progress.log_deleted([f"{entry.kind}/{entry.name}"])
+
+
+def _can_propose(entry: c.ConfigEntry) -> bool:
+    try:
+        check_command(MessageType.CONFIG_ENTRY, ConfigEntryRequest(c.UPSERT, "", entry).to_wire())
+    except WireError:
+        return False
+    return True
+
+
+def difference(
+    local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]
+) -> tuple[list[c.ConfigEntry], list[c.ConfigEntry]]:
+    """Returns the entries that must be deleted, and those that must be written, to equal the primary."""
+    ours, theirs = ({key_of(entry): entry for entry in entries} for entries in (local, remote))
+    changed = [
+        theirs[key]
+        for key in sorted(theirs)
+        if key not in ours or content(ours[key]) != content(theirs[key])
+    ]
+    return [ours[key] for key in sorted(ours.keys() - theirs.keys())], changed
+
+
+def in_order(entries: Sequence[c.ConfigEntry]) -> list[c.ConfigEntry]:
+    """Sorts entries so that each follows those that it needs: a router needs protocols, a splitter subsets.
+
+    Deletions need the reverse order. Consul sorts by kind and name, and fails until the entries fit.
+    """
+    ranks = {kind: rank for rank, kind in enumerate(c.ENTRY_TYPES)}
+    return sorted(entries, key=lambda entry: ranks.get(entry.kind, len(ranks)))

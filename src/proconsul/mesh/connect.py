@@ -1,0 +1,130 @@
+"""Gives certificates to services of the mesh, and tells who may connect to them.
+
+The latter follows `agent/connect_auth.go`: intentions decide, then ACLs. The trust domain of the
+client's certificate is not compared: TLS has verified it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from proconsul.cluster.identity import Identity
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.errors import MissingPermissionError
+from proconsul.domain.mesh import requests as mr
+from proconsul.domain.mesh.ca import spiffe
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.mesh.ca.leaf import CachedLeaf, LeafManager
+from proconsul.mesh.ca.leaf_request import LeafRequest
+from proconsul.reads.agent_cache.cache import Cache, CacheMeta
+from proconsul.reads.agent_cache.types import INTENTION_MATCH
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.util.errors import ProconsulError
+
+
+class AuthorizeRequestError(ProconsulError):
+    """The request is invalid. The text is Consul's, and the HTTP status is 400."""
+
+
+class AgentConnect:
+    """The mesh on this agent. `authorizer(token)` gives the permissions of a token."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        cache: Cache,
+        leaves: LeafManager,
+        authorizer: Callable[[str], Awaitable[Authorizer]],
+        rpc: RpcCaller,
+        default_intention_policy: str = "",
+    ) -> None:
+        self._identity, self._cache = identity, cache
+        self.leaves, self._authorizer = leaves, authorizer
+        self._rpc, self._default_policy = rpc, default_intention_policy
+
+    async def leaf(
+        self, service: str, datacenter: str, token: str, min_index: int, wait_s: float
+    ) -> CachedLeaf:
+        """A leaf certificate with its key. The token needs `service:write`. Raises like `LeafManager.get`."""
+        request = LeafRequest(datacenter, service=service, token=token)
+        await self._require_write(request)
+        found = await self.leaves.get(request, min_index, wait_s)
+        if min_index:  # it may have waited for minutes
+            await self._require_write(request)
+        return found
+
+    async def _require_write(self, request: LeafRequest) -> None:
+        """Raises `PermissionDeniedError`. For another datacenter, the servers there decide."""
+        if request.datacenter == self._identity.datacenter:
+            allowed = (await self._authorizer(request.token)).service_write(request.service)
+        elif not self._identity.acls_enabled:
+            allowed = True
+        else:
+            wanted = ACLAuthorizationRequest("service", request.service, "write")
+            results = await self._rpc(
+                methods.ACL_AUTHORIZE,
+                RemoteACLAuthorizationRequest(
+                    datacenter=request.datacenter, requests=[wanted], token=request.token
+                ),
+            )
+            allowed = any(result.allow for result in results or ())
+        if not allowed:
+            raise MissingPermissionError("service:write", request.service)
+
+    async def authorize(
+        self, target: str, client_uri: str, token: str
+    ) -> tuple[bool, str, CacheMeta]:
+        """Returns whether the client may connect to `target`, the reason, and how fresh the response is.
+
+        Raises `AuthorizeRequestError`, `PermissionDeniedError`, and errors of the servers.
+        """
+        if not target:
+            raise AuthorizeRequestError("Target service must be specified")
+        try:
+            client = spiffe.parse(client_uri)
+        except spiffe.SpiffeError:
+            raise AuthorizeRequestError("ClientCertURI not a valid Connect identifier") from None
+        if not isinstance(client, spiffe.SpiffeServiceId):
+            raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
+        (await self._authorizer(token)).require("service:write", target)
+        intentions, removed, meta = await self._intentions(target, token)
+        if client.datacenter in removed:
+            return (
+                False,
+                f"The datacenter {client.datacenter} was removed from the federation",
+                meta,
+            )
+        if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
+            return False, "Only services of the namespace default may connect", meta
+        for intention in intentions:
+            if (allowed := ixn.decides(intention, client.namespace, client.service)) is not None:
+                layer = "L7" if intention.permissions else "L4"
+                reason = f"Matched {layer} intention: {intention.summary}"
+                if condition := intention.unsupported_condition:
+                    reason += f", which denies because {condition} is not supported"
+                elif intention.jwt:
+                    reason += ", which denies because only Envoy can verify its JWT"
+                return allowed, reason, meta
+        if self._default_policy:
+            return self._default_policy == "allow", "Default intention policy", meta
+        allowed = (await self._authorizer("")).intention_default_allow()
+        return allowed, "Default behavior configured by ACLs", meta
+
+    async def _intentions(
+        self, target: str, token: str
+    ) -> tuple[list[ixn.Intention], tuple[str, ...], CacheMeta]:
+        """The intentions for `target`, of which the first match decides, and the removed datacenters."""
+        entries = [mr.IntentionMatchEntry(namespace=spiffe.DEFAULT_NAMESPACE, name=target)]
+        request = mr.IntentionQueryRequest(
+            datacenter=self._identity.datacenter,
+            match=mr.IntentionQueryMatch(type=ixn.MATCH_DESTINATION, entries=entries),
+            token=token,
+        )
+        found: ixn.IndexedIntentionMatches
+        found, meta = await self._cache.get(INTENTION_MATCH, request)
+        matches = found.matches or []
+        if len(matches) != 1:
+            raise ProconsulError("Internal error loading matches")
+        return matches[0] or [], found.removed_datacenters or (), meta

@@ -1,0 +1,59 @@
+"""Applies the `LoadBalancer` of a resolver. Clusters get the policy, and routes the inputs of the hash."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2
+
+from proconsul.domain.mesh.config_entries.load_balancer import (
+    RING_SIZE_MAX,
+    CookieConfig,
+    LoadBalancer,
+)
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.resources import pack
+
+_RING_SIZE_MIN = 1024
+"""Envoy's default, which it does not lower for a smaller maximum."""
+_SELECTIONS_MAX = 8
+
+
+def balance_cluster(cluster: Any, balancer: LoadBalancer | None) -> None:
+    """Sets how a cluster chooses an endpoint."""
+    if not balancer or not balancer.policy:
+        return
+    cluster.lb_policy = balancer.policy.upper()
+    if ring := balancer.ring_hash_config:
+        sizes, largest = cluster.ring_hash_lb_config, ring.maximum_ring_size or RING_SIZE_MAX
+        sizes.minimum_ring_size.value = ring.minimum_ring_size or min(_RING_SIZE_MIN, largest)
+        sizes.maximum_ring_size.value = largest
+    if (least := balancer.least_request_config) and least.choice_count:
+        cluster.least_request_lb_config.choice_count.value = least.choice_count
+
+
+def balance_route(action: Any, balancer: LoadBalancer | None) -> None:
+    """Sets which parts of a request are hashed, and keeps retries away from the instance that failed."""
+    if not balancer:
+        return
+    action.retry_policy.host_selection_retry_max_attempts = _SELECTIONS_MAX
+    action.retry_policy.retry_host_predicate.add(
+        name="envoy.retry_host_predicates.previous_hosts",
+        typed_config=pack(previous_hosts_pb2.PreviousHostsPredicate()),
+    )
+    for wanted in balancer.hash_policies or ():
+        if not (wanted.field or wanted.source_ip):
+            continue
+        policy = action.hash_policy.add(terminal=wanted.terminal)
+        match wanted.field:
+            case "header":
+                policy.header.header_name = wanted.field_value
+            case "query_parameter":
+                policy.query_parameter.name = wanted.field_value
+            case "cookie":
+                cookie = wanted.cookie_config or CookieConfig()
+                policy.cookie.name, policy.cookie.path = wanted.field_value, cookie.path
+                if cookie.session or cookie.ttl_ns:
+                    policy.cookie.ttl.CopyFrom(duration(cookie.ttl_ns / 1e9))
+            case _:
+                policy.connection_properties.source_ip = True

@@ -1,0 +1,240 @@
+"""Envoy's clusters and their endpoints: how a proxy reaches the instances behind a name.
+
+Follows the reference's agent/xds/{clusters,endpoints}.go, and adds what it lacks. There, one gateway or
+server that swallows packets can stop the others. Here, connect timeouts are short, an address is ejected
+after its first failure, and sockets notice a dead peer. There are no active health checks, because they would
+open connections across the WAN all the time.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from envoy.config.cluster.v3 import circuit_breaker_pb2, cluster_pb2, outlier_detection_pb2
+from envoy.config.core.v3 import address_pb2, config_source_pb2, socket_option_pb2
+from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
+
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
+from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
+from proconsul.mesh.envoy.settings import Settings
+
+CONNECT_TIMEOUT_S = 5.0
+"""Consul's default."""
+SERVER_CONNECT_TIMEOUT_S = 1.0
+"""Servers are on the gateway's LAN, and the next attempt goes to another one, so fail fast."""
+REMOTE_CONNECT_TIMEOUT_S = 2.0
+"""Leaves time for one retransmitted SYN (after 1 s) on a lossy WAN."""
+EJECTION_S_BASE = 5.0
+EJECTION_S_MAX = 30.0
+"""A gateway that has come back is used again after this time at the latest."""
+ENDPOINTS_WAIT_S = 2.0
+"""A new cluster starts without endpoints after this time, for example if their datacenter is down."""
+DURATION_S_MAX = 2**31 - 1
+"""This is 68 years. Envoy rejects a whole resource for Go's longest duration."""
+HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
+CONNECTIONS_MAX = 16_384
+BUFFER_BYTES_MAX = 256 * 1024
+_LIMITS = {
+    "max_connections": "max_connections",
+    "max_pending_requests": "max_pending_requests",
+    "max_concurrent_requests": "max_requests",
+}
+"""Consul's names of an upstream's limits, and Envoy's."""
+
+# Envoy takes Linux's numbers as they are. An idle connection is probed after KEEPALIVE_IDLE_S; less would
+# cost traffic in an idle federation. A connection ends if data or probes stay unacknowledged for
+# USER_TIMEOUT_MS. The kernel alone would retransmit for a quarter of an hour.
+SOL_SOCKET, SO_KEEPALIVE = 1, 9
+IPPROTO_TCP, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_KEEPCNT, TCP_USER_TIMEOUT = 6, 4, 5, 6, 18
+KEEPALIVE_IDLE_S = 15
+KEEPALIVE_INTERVAL_S = 3
+KEEPALIVE_PROBES = 3
+USER_TIMEOUT_MS = 10_000
+
+
+def duration(seconds: float) -> Duration:
+    """Returns a protobuf duration, rounded up to the millisecond, and at most `DURATION_S_MAX`."""
+    ms = math.ceil(round(min(seconds, DURATION_S_MAX) * 1000, 6))
+    return Duration(seconds=ms // 1000, nanos=ms % 1000 * 1_000_000)
+
+
+def socket_address(host: str, port: int) -> address_pb2.Address:
+    return address_pb2.Address(
+        socket_address=address_pb2.SocketAddress(address=host, port_value=port)
+    )
+
+
+def dead_peer_options(*, for_servers: bool = False) -> list[socket_option_pb2.SocketOption]:
+    """Returns socket options by which a proxy notices a peer that has vanished silently.
+
+    The limit for unacknowledged data also ends a connection whose reader pauses, which services may do.
+    """
+    values = [
+        (SOL_SOCKET, SO_KEEPALIVE, 1),
+        (IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S),
+        (IPPROTO_TCP, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S),
+        (IPPROTO_TCP, TCP_KEEPCNT, KEEPALIVE_PROBES),
+    ]
+    if for_servers:
+        values.append((IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS))
+    return [
+        socket_option_pb2.SocketOption(level=level, name=name, int_value=value)
+        for level, name, value in values
+    ]
+
+
+def alpn_of(protocol: str) -> tuple[str, ...]:
+    """Returns the names that a TLS handshake offers for a service's protocol."""
+    return ("h2", "http/1.1") if protocol in HTTP2_PROTOCOLS else ("http/1.1",)
+
+
+def new_cluster(
+    name: str, connect_timeout_s: float, protocol: str = "tcp", *, for_servers: bool = False
+) -> Any:
+    """Returns a cluster that has no endpoints yet."""
+    cluster = cluster_pb2.Cluster(
+        name=name,
+        connect_timeout=duration(connect_timeout_s),
+        per_connection_buffer_limit_bytes=UInt32Value(value=BUFFER_BYTES_MAX),
+        circuit_breakers=circuit_breakers(),
+        outlier_detection=_outlier_detection(),
+        ignore_health_on_host_removal=True,
+        upstream_bind_config={"socket_options": dead_peer_options(for_servers=for_servers)},
+    )
+    # Ejected and critical hosts are avoided only as long as another host is left. Without one, it is better
+    # to try than to refuse. "Below 1 percent" means that none is left.
+    cluster.common_lb_config.healthy_panic_threshold.value = 1.0
+    cluster.common_lb_config.update_merge_window.SetInParent()  # else changes of health wait for 1 s
+    if protocol in HTTP2_PROTOCOLS:
+        use_http2(cluster)
+    return cluster
+
+
+def use_http2(cluster: Any, **settings: Any) -> None:
+    """Makes a cluster speak HTTP/2. `settings` are fields of Envoy's `Http2ProtocolOptions`."""
+    options = http_protocol_options_pb2.HttpProtocolOptions(
+        explicit_http_config={"http2_protocol_options": settings}
+    )
+    cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
+
+
+def with_endpoints(
+    cluster: Any, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
+) -> list[XdsResource]:
+    """Returns the cluster, and then its endpoints.
+
+    The endpoints are a resource of their own (EDS), which takes addresses only. If one of them has a host
+    name, all are part of the cluster instead.
+    """
+    endpoints, has_names = assignment(cluster.name, priorities)
+    if has_names:
+        _resolve_by_dns(cluster)
+        if is_dns_logical and [len(priority.endpoints) for priority in priorities] == [1]:
+            cluster.type = cluster_pb2.Cluster.LOGICAL_DNS
+        cluster.load_assignment.MergeFromString(endpoints.body)
+        return [XdsResource.of(cluster.name, cluster)]
+    cluster.type = cluster_pb2.Cluster.EDS
+    source = config_source_pb2.ConfigSource(
+        **FROM_AGENT, initial_fetch_timeout=duration(ENDPOINTS_WAIT_S)
+    )
+    cluster.eds_cluster_config.eds_config.CopyFrom(source)
+    return [XdsResource.of(cluster.name, cluster), endpoints]
+
+
+def local_cluster(
+    name: str,
+    endpoint: ClusterEndpoint,
+    connect_timeout_s: float,
+    protocol: str,
+    has_ipv6: bool = False,
+) -> XdsResource:
+    """Returns the cluster for one fixed address, such as a port of a sidecar's own application.
+
+    With `has_ipv6`, Envoy tries ::1 if nothing answers on 127.0.0.1.
+    """
+    cluster = new_cluster(name, connect_timeout_s, protocol)
+    cluster.ClearField("outlier_detection")
+    endpoints, has_name = assignment(name, (Priority((endpoint,)),))
+    cluster.load_assignment.MergeFromString(endpoints.body)
+    if has_name:
+        _resolve_by_dns(cluster)
+    elif has_ipv6 and endpoint.host == "127.0.0.1":
+        for group in cluster.load_assignment.endpoints:
+            for member in group.lb_endpoints:
+                member.endpoint.additional_addresses.add(
+                    address=socket_address("::1", endpoint.port)
+                )
+    return XdsResource.of(name, cluster)
+
+
+def socket_cluster(name: str, path: str, connect_timeout_s: float, protocol: str) -> XdsResource:
+    """Returns the cluster for the Unix socket of a sidecar's own application."""
+    cluster = new_cluster(name, connect_timeout_s, protocol)
+    cluster.ClearField("outlier_detection")
+    cluster.ClearField("upstream_bind_config")  # its options are for TCP
+    cluster.load_assignment.cluster_name = name
+    cluster.load_assignment.endpoints.add().lb_endpoints.add().endpoint.address.pipe.path = path
+    return XdsResource.of(name, cluster)
+
+
+def _resolve_by_dns(cluster: cluster_pb2.Cluster) -> None:
+    cluster.type = cluster_pb2.Cluster.STRICT_DNS
+    cluster.dns_lookup_family = cluster_pb2.Cluster.V4_PREFERRED
+    cluster.respect_dns_ttl = True
+    cluster.dns_refresh_rate.CopyFrom(duration(10))
+    cluster.dns_failure_refresh_rate.base_interval.CopyFrom(duration(1))
+    cluster.dns_failure_refresh_rate.max_interval.CopyFrom(duration(5))
+    # A name that does not resolve must not hold up the listener of all other datacenters.
+    cluster.wait_for_warm_on_init.CopyFrom(BoolValue(value=False))
+
+
+def circuit_breakers() -> circuit_breaker_pb2.CircuitBreakers:
+    """Returns high limits. Envoy's 1,024 connections and 3 retries at a time are too few for a failover."""
+    limit = UInt32Value(value=CONNECTIONS_MAX)
+    return circuit_breaker_pb2.CircuitBreakers(
+        thresholds=[
+            circuit_breaker_pb2.CircuitBreakers.Thresholds(
+                max_connections=limit,
+                max_pending_requests=limit,
+                max_requests=limit,
+                max_retries=limit,
+            )
+        ]
+    )
+
+
+def with_capacity(resource: XdsResource, connections: int) -> XdsResource:
+    """Returns the cluster with a circuit breaker that admits at least this many connections."""
+    if connections <= CONNECTIONS_MAX:
+        return resource
+    cluster = cluster_pb2.Cluster.FromString(resource.body)
+    cluster.circuit_breakers.thresholds[0].max_connections.value = min(connections, 2**32 - 1)
+    return XdsResource.of(cluster.name, cluster)
+
+
+def set_limits(cluster: Any, limits: Settings) -> None:
+    """Replaces those circuit breakers that the `limits` of an upstream name."""
+    for ours, theirs in _LIMITS.items():
+        if (limit := limits.number(ours)) is not None:
+            getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
+
+
+def _outlier_detection() -> outlier_detection_pb2.OutlierDetection:
+    """Ejects a host for 5 to 30 s when a connection to it fails, and all hosts if need be."""
+    off, all_of_them = UInt32Value(value=0), UInt32Value(value=100)
+    return outlier_detection_pb2.OutlierDetection(
+        split_external_local_origin_errors=True,
+        consecutive_local_origin_failure=UInt32Value(value=1),
+        enforcing_consecutive_local_origin_failure=all_of_them,
+        max_ejection_percent=all_of_them,
+        interval=duration(1),
+        base_ejection_time=duration(EJECTION_S_BASE),
+        max_ejection_time=duration(EJECTION_S_MAX),
+        enforcing_consecutive_5xx=off,
+        enforcing_consecutive_gateway_failure=off,
+        enforcing_success_rate=off,
+        enforcing_local_origin_success_rate=off,
+    )

@@ -1,0 +1,78 @@
+"""The addresses behind a cluster, as Envoy gets them (EDS). Follows agent/xds/endpoints.go."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+
+from envoy.config.core.v3.health_check_pb2 import HEALTHY, UNHEALTHY
+from envoy.config.endpoint.v3 import endpoint_components_pb2, endpoint_pb2
+from msgspec import Struct
+
+from proconsul.mesh.envoy.resources import XdsResource
+from proconsul.util.address import is_ip
+
+WEIGHT_MAX = 128
+OVERPROVISIONING_PERCENT = 1_000_000
+"""With this factor, a priority keeps all traffic as long as one of 10,000 endpoints is healthy."""
+_HOST = re.compile(r"[\w.:-]{1,253}", re.ASCII)
+
+
+class ClusterEndpoint(Struct, frozen=True, order=True, gc=False):
+    """One address behind a cluster. `host` is an IP literal or a host name."""
+
+    host: str
+    port: int
+    healthy: bool = True
+    weight: int = 1
+
+
+class Priority(Struct, frozen=True):
+    """Endpoints that get traffic only if no earlier priority has a healthy one."""
+
+    endpoints: tuple[ClusterEndpoint, ...]
+    datacenter: str = ""
+    zone: str = ""
+    """If it is set, Envoy counts the HTTP responses of these endpoints under this name, too."""
+
+
+@lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
+def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResource, bool]:
+    """Returns the endpoints of a cluster, and whether one of them has a host name.
+
+    Envoy accepts an address only once in a cluster. It stays in the first priority in which it is healthy.
+    """
+    message = endpoint_pb2.ClusterLoadAssignment(cluster_name=cluster)
+    message.policy.overprovisioning_factor.value = OVERPROVISIONING_PERCENT
+    members = []
+    for number, priority in enumerate(priorities):
+        locality = {"region": priority.datacenter, "zone": priority.zone}
+        group = message.endpoints.add(priority=number, locality=locality)
+        members.append(group.lb_endpoints)
+    # Filling one message and copying it is several times faster than making a new one.
+    member = endpoint_components_pb2.LbEndpoint()
+    address, weight = member.endpoint.address.socket_address, member.load_balancing_weight
+    has_names = False
+    for number, endpoint in _distinct(priorities):
+        address.address, address.port_value = endpoint.host, endpoint.port
+        member.health_status = HEALTHY if endpoint.healthy else UNHEALTHY
+        weight.value = min(max(endpoint.weight, 1), WEIGHT_MAX)
+        members[number].append(member)
+        has_names = has_names or not is_ip(endpoint.host)
+    return XdsResource.of(cluster, message), has_names
+
+
+def _distinct(priorities: Iterable[Priority]) -> Iterable[tuple[int, ClusterEndpoint]]:
+    """Leaves out duplicates, and endpoints without a usable address, for which Envoy would reject all."""
+    found: dict[tuple[str, int], tuple[int, ClusterEndpoint]] = {}
+    for number, priority in enumerate(priorities):
+        for endpoint in sorted(filter(_is_usable, priority.endpoints)):
+            earlier = found.get((endpoint.host, endpoint.port))
+            if earlier is None or (endpoint.healthy and not earlier[1].healthy):
+                found[endpoint.host, endpoint.port] = (number, endpoint)
+    return found.values()
+
+
+def _is_usable(endpoint: ClusterEndpoint) -> bool:
+    return _HOST.fullmatch(endpoint.host) is not None and 0 < endpoint.port < 65536

@@ -1,0 +1,84 @@
+"""The filter by which a listener speaks HTTP or gRPC. Follows `makeHTTPFilter` in agent/xds/listeners.go.
+
+Routes are always resources of their own (RDS), so that a change of them closes no connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from envoy.config.route.v3 import route_components_pb2, route_pb2
+from envoy.extensions.filters.http.grpc_http1_bridge.v3 import config_pb2 as grpc_bridge_pb2
+from envoy.extensions.filters.http.grpc_stats.v3 import config_pb2 as grpc_stats_pb2
+from envoy.extensions.filters.http.rbac.v3 import rbac_pb2
+from envoy.extensions.filters.http.router.v3 import router_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3 import (
+    http_connection_manager_pb2 as manager_pb2,
+)
+
+from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.jwt import jwt_filter
+from proconsul.mesh.envoy.listeners import network_filter
+from proconsul.mesh.envoy.names import UNREACHED_HEADER
+from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
+
+RBAC_FILTER = "envoy.filters.http.rbac"
+
+
+def http_filter(
+    name: str,
+    protocol: str,
+    routes: str,
+    *,
+    is_guarded: bool = False,
+    providers: Sequence[JWTProviderConfigEntry] = (),
+) -> Any:
+    """Returns a filter that follows the resource `routes`. Its statistics are named after `name`.
+
+    A guarded filter denies every request that the RBAC rules in its routes do not allow.
+    """
+    manager = manager_pb2.HttpConnectionManager(
+        stat_prefix=name,
+        rds={"route_config_name": routes, "config_source": FROM_AGENT},
+        tracing={"random_sampling": {"value": 0}},  # only callers start traces
+        upgrade_configs=[{"upgrade_type": "websocket"}],
+    )
+    add = manager.http_filters.add
+    if providers:
+        add(**jwt_filter(providers))
+    if is_guarded:
+        add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
+        manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
+        manager.forward_client_cert_details = "SANITIZE_SET"  # callers cannot forge an element
+        details = manager.set_current_client_cert_details
+        details.subject.value = details.cert = details.chain = details.dns = details.uri = True
+        manager.local_reply_config.mappers.add(
+            filter={"response_flag_filter": {"flags": ["UF", "UH"]}},  # no connection, or no host
+            headers_to_add=[{"header": {"key": UNREACHED_HEADER, "value": "1"}}],
+        )
+    if protocol == "grpc":
+        statistics = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
+        add(name="envoy.filters.http.grpc_stats", typed_config=pack(statistics))
+        add(
+            name="envoy.filters.http.grpc_http1_bridge",
+            typed_config=pack(grpc_bridge_pb2.Config()),
+        )
+    add(name="envoy.filters.http.router", typed_config=pack(router_pb2.Router()))
+    return network_filter("http_connection_manager", manager)
+
+
+def single_route(cluster: str, timeout_s: float, path: str = "") -> Any:
+    """Returns a virtual host that leads all requests, or those for `path`, to a cluster. 0 s is no limit."""
+    host = route_components_pb2.VirtualHost(name=cluster, domains=["*"])
+    host.routes.add(
+        match={"path": path} if path else {"prefix": "/"},
+        route={"cluster": cluster, "timeout": duration(timeout_s)},
+    )
+    return host
+
+
+def routes_resource(name: str, hosts: Iterable[Any]) -> XdsResource:
+    """Returns the routes of a listener, which consist of virtual hosts."""
+    return XdsResource.of(name, route_pb2.RouteConfiguration(name=name, virtual_hosts=hosts))

@@ -1,0 +1,205 @@
+"""How a sidecar or a terminating gateway accepts calls for a service: mutual TLS, then intentions.
+
+Envoy closes the connections of a filter chain when that chain changes. This ends connections that are
+no longer allowed. To spare the others, allowed sources have chains of their own. A caller selects its
+chain by a hint in the handshake (ALPN). The hint grants nothing, since each chain checks the certificate.
+docs/adr/0013 has the alternatives.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from envoy.config.listener.v3 import listener_components_pb2
+from envoy.config.rbac.v3.rbac_pb2 import RBAC
+from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
+from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
+from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.balancing import balance_route
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
+from proconsul.mesh.envoy.jwt import keys_cluster
+from proconsul.mesh.envoy.listeners import network_filter, tcp_filter
+from proconsul.mesh.envoy.names import source_hint
+from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities, rules
+from proconsul.mesh.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    ResourceTooLargeError,
+    XdsResource,
+    digest_of,
+    encode,
+    pack,
+)
+
+_DIGEST_BYTES = 8
+
+
+class Inbound(Struct, frozen=True):
+    """The calls for one service, and the cluster to which they go."""
+
+    name: str
+    """The name in Envoy's statistics."""
+    service: str
+    protocol: str
+    access: ServiceAccess
+    cluster: str
+    server_names: tuple[str, ...] = ()
+    """Empty if the listener serves this service alone."""
+    request_timeout_s: float = 0.0
+    """0 leaves the limit to the caller's route."""
+    connect_attempts: int = 1
+    bytes_max: int = RESOURCE_BYTES_MAX
+    """The limit for the filter chains, and for the rules in the routes."""
+    idle_timeout_ms: int | None = None
+    """How long an HTTP stream may be quiet. None and 0 leave the limit to the caller's route."""
+    balancer: LoadBalancer | None = None
+    rewrites_host: bool = False
+    """True if the header `Host` becomes the name of the endpoint, in clusters that Envoy resolves by DNS."""
+
+
+class _Guard(Struct, frozen=True):
+    """How one filter chain enforces intentions. Services with equal intentions have equal guards."""
+
+    hints: tuple[str, ...]
+    digest: str
+    """Streams are authorized only when they begin. To end them too, the chain's name changes with the
+    rules."""
+    filters: tuple[bytes, ...]
+    """Cached messages are encoded, because they take a tenth of the memory that way."""
+    validation: bytes
+    """The filter runs at the caller's first byte, and a TCP service that speaks first would be heard before
+    that. So the handshake checks the caller, too."""
+
+
+def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
+    """Returns the encoded filter chains of a service, and adds its routes if it speaks HTTP.
+
+    The first chain enforces all intentions even without the others. If the rules cannot be built, all
+    callers are denied, because Envoy keeps routes that are removed, and with them the earlier rules.
+    """
+    for provider in inbound.access.providers:
+        assembly.add(f"the jwt-provider {provider.name}", keys_cluster, provider)
+    if chains := _add_chains(assembly, f"the access to {inbound.cluster}", inbound):
+        return chains
+    closed = replace(inbound, access=ServiceAccess({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
+    return _add_chains(assembly, f"the denial for {inbound.cluster}", closed)
+
+
+def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
+    access, is_http = inbound.access, inbound.protocol in HTTP_PROTOCOLS
+    found = assembly.share(name, (is_http, *access.sources), _guards, access, is_http)
+    if found is None:
+        return []
+    key = (inbound.service, name)
+    chains, routes = assembly.share(name, key, _chains, inbound, *found) or ([], [])
+    assembly.resources += routes
+    if 0 < len(chains) < len(found[1]):
+        assembly.leave_out(
+            f"the filter chain of each caller of {inbound.service}", ResourceTooLargeError()
+        )
+    return chains
+
+
+def connection_guard(access: ServiceAccess) -> Any:
+    """Returns the filter that closes connections unless they are allowed as a whole."""
+    return _rbac_filter(rules(access.without_permissions()))
+
+
+def caller_check(access: ServiceAccess, *, is_http: bool = False) -> Any:
+    """Returns the check of a caller's certificate. HTTP callers are authorized per request."""
+    identities = [] if is_http else allowed_identities(access)
+    return tls.validation(identities)
+
+
+def _rbac_filter(allowed: Any) -> Any:
+    return network_filter("rbac", rbac_pb2.RBAC(stat_prefix="connect_authz", rules=allowed))
+
+
+def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
+    """Returns the encoded rules for all callers, and the guard of each filter chain."""
+    access = access if is_http else access.without_permissions()
+    allowed = rules(access)
+    digest = digest_of(encode(allowed), _DIGEST_BYTES)
+    # A denied HTTP caller gets 403, which says more than a closed connection.
+    filters = () if is_http else (encode(_rbac_filter(allowed)),)
+    guards = [_Guard((), digest, filters, encode(caller_check(access, is_http=is_http)))]
+    for hint, names in _sources_by_hint(access).items():
+        own = replace(access, sources={name: access.sources[name] for name in names}, others=False)
+        digest = digest_of(encode(rules(own)), _DIGEST_BYTES)
+        only_these = connection_guard(replace(own, sources=dict.fromkeys(names, True)))
+        check = caller_check(own, is_http=is_http)
+        guards.append(_Guard((hint,), digest, (encode(only_these),), encode(check)))
+    return encode(allowed), guards
+
+
+def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
+    """Returns nothing if unnamed sources may call, because any of them may share a hint with a named one."""
+    sources: dict[str, list[str]] = {}
+    for name in () if access.others else sorted(access.sources):
+        sources.setdefault(source_hint(name), []).append(name)
+    return sources
+
+
+def _chains(
+    inbound: Inbound, allowed: bytes, guards: list[_Guard]
+) -> tuple[list[bytes], list[XdsResource]]:
+    """Returns the chains, or only the first if all are too large, and the routes. Raises
+    `ResourceTooLargeError`."""
+    if len(allowed) > inbound.bytes_max:
+        raise ResourceTooLargeError
+    if inbound.protocol in HTTP_PROTOCOLS:
+        routes = [_guarded_routes(inbound, allowed)]
+        proxy = http_filter(
+            inbound.name,
+            inbound.protocol,
+            inbound.cluster,
+            is_guarded=True,
+            providers=inbound.access.providers,
+        )
+    else:
+        routes = []
+        proxy = tcp_filter(
+            inbound.name, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
+        )
+    chains, size = [], 0
+    for guard in guards:
+        chains.append(_chain(inbound, guard, proxy))
+        size += len(chains[-1])
+        if size > inbound.bytes_max:
+            if len(chains) == 1:
+                raise ResourceTooLargeError
+            return chains[:1], routes
+    return chains, routes
+
+
+def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
+    match = {"server_names": inbound.server_names, "application_protocols": guard.hints}
+    callers = CertificateValidationContext.FromString(guard.validation)
+    chain = listener_components_pb2.FilterChain(
+        name="~".join((inbound.cluster, *guard.hints, guard.digest)),
+        filter_chain_match=match,
+        transport_socket_connect_timeout={"seconds": 10},
+        transport_socket=tls.accepting(inbound.service, inbound.protocol, callers=callers),
+        filters=[*map(listener_components_pb2.Filter.FromString, guard.filters), proxy],
+    )
+    return encode(chain)
+
+
+def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
+    """The rules are in the routes, where a change applies to the next request of every connection."""
+    host = single_route(inbound.cluster, inbound.request_timeout_s)
+    action = host.routes[0].route
+    action.idle_timeout.CopyFrom(duration((inbound.idle_timeout_ms or 0) / 1000))
+    balance_route(action, inbound.balancer)
+    if inbound.rewrites_host:
+        action.auto_host_rewrite.value = True
+    guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
+    host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
+    return routes_resource(inbound.cluster, [host])

@@ -1,0 +1,206 @@
+"""The snapshot of an ingress gateway, and the Envoy resources that follow from it.
+
+The gateway accepts calls from outside of the mesh, and calls services under its own name. Follows
+`makeIngressGatewayListeners` in the reference's agent/xds/listeners.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.config.route.v3.route_components_pb2 import VirtualHost
+from envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2 import TlsInspector
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.mesh.config_entries.kinds import (
+    WILDCARD,
+    IngressGatewayConfigEntry,
+    IngressService,
+)
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.mesh.gateways import GatewayService
+from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.clusters import alpn_of
+from proconsul.mesh.envoy.http import http_filter, routes_resource
+from proconsul.mesh.envoy.listeners import Bind, new_listener, upstream_tcp_filter
+from proconsul.mesh.envoy.resources import ResourceSet, XdsResource, digest_of, encode, pack
+from proconsul.mesh.envoy.routes import change_headers, virtual_host
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+
+
+@dataclass(frozen=True, slots=True)
+class IngressGatewaySnapshot:
+    """Everything that one ingress gateway serves."""
+
+    trust: tls.Trust
+    leaf: tls.Leaf
+    addresses: tuple[str, ...]
+    """Each port is opened on all of them."""
+    entry: IngressGatewayConfigEntry
+    links: tuple[GatewayService, ...]
+    """The services of each port."""
+    upstreams: Mapping[str, ResolvedUpstream]
+    """By name, for every service of `links`."""
+
+
+class _Service(NamedTuple):
+    """A service on one port."""
+
+    link: GatewayService
+    chain: CompiledDiscoveryChain
+    settings: IngressService
+
+
+def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assembly) -> ResourceSet:
+    """Returns all Envoy resources of an ingress gateway. Equal snapshots give equal bytes."""
+    gateway = snapshot.leaf.service
+    assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
+    ports = _add_services(assembly, snapshot)
+    for listener in snapshot.entry.listeners or ():
+        if services := ports.get(listener.port):
+            secured = snapshot.entry.tls.overridden(listener.tls)
+            hosts = (
+                _add_hosts(assembly, services, secured)
+                if services[0].link.protocol in HTTP_PROTOCOLS
+                else {}
+            )
+            assembly.add(
+                f"port {listener.port}",
+                _listeners,
+                gateway,
+                snapshot.addresses,
+                services,
+                hosts,
+                secured,
+            )
+    return assembly.finish()
+
+
+def _add_services(
+    assembly: Assembly, snapshot: IngressGatewaySnapshot
+) -> dict[int, list[_Service]]:
+    """Adds the clusters of all services, and returns the services by port."""
+    gateway, entry = snapshot.leaf.service, snapshot.entry
+    declared = {
+        (listener.port, service.name): service
+        for listener in entry.listeners or ()
+        for service in listener.services or ()
+    }
+    ports, configs = dict[int, list[_Service]](), dict[str, object]()
+    for link in snapshot.links:
+        name, upstream = link.service.name, snapshot.upstreams[link.service.name]
+        settings = declared.get((link.port, name)) or declared.get((link.port, WILDCARD))
+        if settings is None:  # the links arrived before the entry, which may ask for TLS
+            continue
+        if config := entry.upstream_config(settings):
+            upstream = replace(upstream, config={**(upstream.config or {}), **config})
+        # Limits belong to a cluster, so a target that is reached with other limits needs another one.
+        if any(configs.get(target, config) != config for target in upstream.targets):
+            digest = digest_of(repr(config).encode(), 4)
+            upstream = replace(upstream, chain=replace(upstream.chain, customization_hash=digest))
+            name = f"{digest}~{name}"
+        else:
+            configs |= dict.fromkeys(upstream.targets, config)
+        assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
+        ports.setdefault(link.port, []).append(_Service(link, upstream.chain, settings))
+    return ports
+
+
+def _listeners(
+    gateway: str,
+    addresses: Sequence[str],
+    services: Sequence[_Service],
+    hosts: Mapping[str, list[bytes]],
+    secured: GatewayTLSConfig,
+) -> Part:
+    """Yields the listeners and the routes of one port."""
+    link = services[0].link
+    if link.protocol in HTTP_PROTOCOLS:
+        for routes, encoded in hosts.items():
+            yield routes_resource(routes, map(VirtualHost.FromString, encoded))
+        name, chains = link.protocol, list(_http_chains(gateway, services, secured))
+    else:  # a port for TCP has only one service
+        name, socket = link.service.name, tls.accepting_external(gateway, secured, ())
+        proxy = upstream_tcp_filter(name, services[0].chain)
+        chains = [FilterChain(filters=[proxy], transport_socket=socket)]
+    for address in addresses:
+        listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
+        listener.filter_chains.extend(chains)
+        if any(chain.filter_chain_match.server_names for chain in chains):
+            listener.listener_filters.add(
+                name="envoy.filters.listener.tls_inspector", typed_config=pack(TlsInspector())
+            )
+        yield XdsResource.of(listener.name, listener)
+
+
+def _http_chains(
+    gateway: str, services: Sequence[_Service], secured: GatewayTLSConfig
+) -> Iterator[Any]:
+    """Yields a filter chain for each service with its own certificate, and one for all others."""
+    taken: set[str] = set()
+    for routes, (link, _, settings) in {
+        _routes_name(service, secured): service for service in services
+    }.items():
+        own = settings.own_tls(secured)
+        hosts = settings.hosts if own else None
+        names = {host.lower().partition(":")[0] for host in hosts or ()} - taken
+        taken |= names
+        if names or not own:
+            yield FilterChain(
+                filter_chain_match={"server_names": sorted(names)} if names else None,
+                filters=[http_filter(f"ingress_upstream_{routes}", link.protocol, routes)],
+                transport_socket=tls.accepting_external(
+                    gateway, own or secured, alpn_of(link.protocol)
+                ),
+            )
+
+
+def _routes_name(service: _Service, secured: GatewayTLSConfig) -> str:
+    """A service with its own certificate has its own routes, so that no other connection reaches it."""
+    link = service.link
+    return (
+        f"{link.port}_{link.service.name}" if service.settings.own_tls(secured) else str(link.port)
+    )
+
+
+def _add_hosts(
+    assembly: Assembly, services: Sequence[_Service], secured: GatewayTLSConfig
+) -> dict[str, list[bytes]]:
+    """Returns the encoded virtual hosts of one port, by the name of their routes."""
+    by_routes: dict[str, dict[str, list[bytes]]] = {}
+    taken: set[str] = set()
+    for number, service in enumerate(services):
+        link, hosts = service.link, by_routes.setdefault(_routes_name(service, secured), {})
+        # Envoy would reject all routes of the port for one domain that is malformed or occurs twice.
+        malformed = {domain for domain in _domains(link) if not domain.isprintable()}
+        for domain in sorted(malformed):
+            assembly.leave_out(f"the host {domain!r}", "correct it in the ingress-gateway entry")
+        if domains := sorted(_domains(link) - malformed - taken):
+            taken.update(domains)
+            name = f"{link.service.name} (service {number} on port {link.port})"
+            if host := assembly.share(
+                name, name, _encoded_host, service.chain, domains, service.settings
+            ):
+                hosts[name] = [host]
+    return {routes: assembly.fit(hosts) for routes, hosts in by_routes.items()}
+
+
+def _encoded_host(
+    chain: CompiledDiscoveryChain, domains: list[str], settings: IngressService
+) -> bytes:
+    host = virtual_host(chain, domains)
+    change_headers(host, settings)
+    return encode(host)
+
+
+def _domains(link: GatewayService) -> set[str]:
+    """Returns the values of the header `Host` that lead to a service. Clients may add the port."""
+    hosts = {host.lower() for host in link.hosts or ()}
+    with_port = {f"{host}:{link.port}" for host in hosts if ":" not in host}
+    return hosts | with_port or {f"{link.service.name.lower()}.ingress.*"}

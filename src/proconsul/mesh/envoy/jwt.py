@@ -1,0 +1,174 @@
+"""Lets Envoy verify the tokens of `jwt-provider` entries.
+
+The filter rejects no request. It records the claims of valid tokens, and the RBAC rules require them. If the
+filter or its keys are missing, no claims are recorded, and the request is denied.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+)
+
+from proconsul.domain.mesh.config_entries import jwt_provider as p
+from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Part
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
+from proconsul.mesh.envoy.resources import XdsResource, edit_configs, pack
+from proconsul.util.address import is_ip
+
+JWT_FILTER = "envoy.filters.http.jwt_authn"
+SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
+"""Where Envoy's images have the public roots. Without `TrustedCA`, Consul would trust any server."""
+_FETCH_TIMEOUT_S = 5.0
+
+
+def jwt_filter(providers: Sequence[p.JWTProviderConfigEntry]) -> dict[str, Any]:
+    """Returns the HTTP filter that tries every provider. There must be at least one."""
+    attempts = [
+        {
+            "requires_any": {
+                "requirements": [{"provider_name": entry.name}, {"allow_missing_or_failed": {}}]
+            }
+        }
+        for entry in providers
+    ]
+    every = attempts[0] if len(attempts) == 1 else {"requires_all": {"requirements": attempts}}
+    settings = config_pb2.JwtAuthentication(
+        providers={entry.name: _provider(entry) for entry in providers},
+        rules=[{"match": {"prefix": ""}, "requires": every}],
+    )
+    return {"name": JWT_FILTER, "typed_config": pack(settings)}
+
+
+def with_keyless_fallback(resource: XdsResource) -> XdsResource:
+    """Returns the listener with a fallback in which providers with local keys accept no token.
+
+    Envoy rejects a whole listener if it cannot load such keys. It would then keep the earlier intentions of
+    all TCP services on that listener.
+    """
+    if JWT_FILTER.encode() not in resource.body:
+        return resource
+    listener = Listener.FromString(resource.body)
+    unreachable = {"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
+    filters = (filter_ for chain in listener.filter_chains for filter_ in chain.filters)
+    for manager in edit_configs(filters, HttpConnectionManager):
+        for settings in edit_configs(manager.http_filters, config_pb2.JwtAuthentication):
+            for provider in settings.providers.values():
+                if provider.HasField("local_jwks"):
+                    # The provider must stay, because it removes forged payload headers.
+                    provider.remote_jwks.CopyFrom(config_pb2.RemoteJwks(http_uri=unreachable))
+    fallback = XdsResource.of(resource.name, listener)
+    return resource if fallback == resource else replace(resource, fallback=fallback)
+
+
+def token_condition(required: IntentionJWTRequirement) -> dict[str, Any]:
+    """Returns the RBAC condition that a request has a token of one of the providers, with its claims."""
+    choices = []
+    for provider in required.providers or ():
+        conditions = [_claim(provider.name, [], {"present_match": True})]
+        conditions += (
+            _claim(provider.name, claim.path or [], {"string_match": {"exact": claim.value}})
+            for claim in provider.verify_claims or ()
+        )
+        choices.append({"and_rules": {"rules": conditions}})
+    return {"or_rules": {"rules": choices}}
+
+
+def _claim(provider: str, path: list[str], value: dict[str, Any]) -> dict[str, Any]:
+    if not all(path):  # Envoy would reject the rules, and keep the earlier ones
+        return {"not_rule": {"any": True}}
+    keys = [{"key": key} for key in (f"jwt_payload_{provider}", *path)]
+    matcher = {"filter": JWT_FILTER, "path": keys, "value": value}
+    return {"sourced_metadata": {"metadata_matcher": matcher}}
+
+
+def _provider(entry: p.JWTProviderConfigEntry) -> Any:
+    entry.validate()  # a primary that runs Consul accepts more
+    provider = config_pb2.JwtProvider(
+        issuer=entry.issuer,
+        audiences=entry.audiences,
+        payload_in_metadata=f"jwt_payload_{entry.name}",
+        clock_skew_seconds=entry.clock_skew_seconds,
+        jwt_cache_config=entry.cache_config and {"jwt_cache_size": entry.cache_config.size},
+    )
+    keys = entry.json_web_key_set or p.JSONWebKeySet()
+    if keys.remote:
+        provider.remote_jwks.CopyFrom(_remote_keys(entry.name, keys.remote))
+    elif keys.local and keys.local.filename:
+        provider.local_jwks.filename = keys.local.filename
+    elif keys.local:
+        provider.local_jwks.inline_bytes = b64decode(keys.local.jwks)
+    for location in entry.locations or ():
+        if header := location.header:
+            provider.from_headers.add(name=header.name, value_prefix=header.value_prefix)
+            provider.forward |= header.forward
+        elif location.query_param:
+            provider.from_params.append(location.query_param.name)
+        elif location.cookie:
+            provider.from_cookies.append(location.cookie.name)
+    if entry.forwarding:
+        provider.forward_payload_header = entry.forwarding.header_name
+        provider.pad_forward_payload_header = entry.forwarding.pad_forward_payload_header
+    return provider
+
+
+def _remote_keys(provider: str, remote: p.RemoteJWKS) -> Any:
+    timeout = duration(remote.request_timeout_ms / 1000 or _FETCH_TIMEOUT_S)
+    keys = config_pb2.RemoteJwks(
+        http_uri={"uri": remote.uri, "cluster": f"jwks_cluster_{provider}", "timeout": timeout},
+        async_fetch={"fast_listener": remote.fetch_asynchronously},
+    )
+    if remote.cache_duration_ns:
+        keys.cache_duration.CopyFrom(duration(remote.cache_duration_ns / 1e9))
+    if retries := remote.retry_policy:
+        keys.retry_policy.num_retries.value = retries.num_retries
+        if wanted := retries.retry_policy_back_off:
+            backoff, base_ns = (
+                keys.retry_policy.retry_back_off,
+                wanted.base_interval_ns or p.BACKOFF_BASE_NS,
+            )
+            backoff.base_interval.CopyFrom(duration(base_ns / 1e9))
+            backoff.max_interval.CopyFrom(duration((wanted.max_interval_ns or 10 * base_ns) / 1e9))
+    return keys
+
+
+def keys_cluster(entry: p.JWTProviderConfigEntry) -> Part:
+    """Yields the cluster from which Envoy downloads a provider's keys, unless they are local."""
+    entry.validate()
+    remote = entry.json_web_key_set.remote if entry.json_web_key_set else None
+    if remote is None:
+        return
+    (host, port), wanted = remote.address(), remote.jwks_cluster or p.JWKSCluster()
+    timeout_s = wanted.connect_timeout_ns / 1e9 or clusters.CONNECT_TIMEOUT_S
+    cluster = clusters.new_cluster(f"jwks_cluster_{entry.name}", timeout_s)
+    cluster.type, cluster.dns_lookup_family = wanted.discovery_type or "STRICT_DNS", "V4_PREFERRED"
+    if wanted.discovery_type == "STATIC" and not is_ip(host):  # Envoy would reject the cluster
+        cluster.type = "STRICT_DNS"
+    endpoints, _ = assignment(cluster.name, (Priority((ClusterEndpoint(host, port),)),))
+    cluster.load_assignment.MergeFromString(endpoints.body)
+    if remote.uri.startswith("https://"):
+        trusted = (
+            wanted.tls_certificates and wanted.tls_certificates.trusted_ca
+        ) or p.JWKSTrustedCA()
+        cluster.transport_socket.CopyFrom(
+            tls.calling_host(host, _roots(trusted), sends_sni=remote.use_sni)
+        )
+    yield XdsResource.of(cluster.name, cluster)
+
+
+def _roots(trusted: p.JWKSTrustedCA) -> dict[str, str]:
+    if trusted.inline_pem:
+        return {"inline_string": trusted.inline_pem}
+    if trusted.environment_variable:
+        return {"environment_variable": trusted.environment_variable}
+    return {"filename": trusted.filename or SYSTEM_ROOTS}

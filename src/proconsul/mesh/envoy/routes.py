@@ -1,0 +1,179 @@
+"""Turns the routers and splitters of a discovery chain into Envoy's routes. Follows agent/xds/routes.go."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from envoy.config.route.v3 import route_components_pb2
+
+from proconsul.domain.mesh.config_entries.headers import HeaderChanges
+from proconsul.domain.mesh.config_entries.kinds import (
+    ServiceRoute,
+    ServiceRouteDestination,
+    ServiceRouteHTTPMatch,
+)
+from proconsul.domain.mesh.discovery_chain.types import (
+    CompiledDiscoveryChain,
+    DiscoveryGraphNode,
+    DiscoveryRoute,
+)
+from proconsul.mesh.envoy.balancing import balance_route
+from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, duration
+from proconsul.mesh.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
+from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
+from proconsul.mesh.envoy.resources import within_limit
+
+
+def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Any:
+    """Returns the routes of requests for a service. Raises `ResourceTooLargeError`."""
+    host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
+    # An application that passes the header on would make its own callers repeat an executed request.
+    host.response_headers_to_remove.append(UNREACHED_HEADER)
+    host.routes.extend(within_limit(_routes(chain)))
+    return host
+
+
+def _routes(chain: CompiledDiscoveryChain) -> Iterator[Any]:
+    nodes, attempts = chain.nodes or {}, attempts_of(chain)
+    for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
+        message = _route(chain, route, attempts)
+        if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
+            yield _for_grpc(message)
+        yield message
+
+
+def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Any:
+    definition, message = route.definition or ServiceRoute(), route_components_pb2.Route()
+    wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
+    _set_match(message.match, wanted)
+    action, destination = message.route, definition.destination or ServiceRouteDestination()
+    action.prefix_rewrite = destination.prefix_rewrite
+    change_headers(message, destination)
+    nodes = chain.nodes or {}
+    splits = nodes[route.next_node].splits
+    ends = [nodes[split.next_node] for split in splits or ()] or [nodes[route.next_node]]
+    _set_timeouts(action, destination, ends)
+    _set_retries(action.retry_policy, destination, attempts)
+    # A route has one hash. As in Consul, the first split that needs one decides.
+    balancers = (end.load_balancer for end in ends if end.load_balancer)
+    balance_route(action, max(balancers, key=lambda balancer: balancer.is_hash_based, default=None))
+    if not splits:
+        action.cluster = entry_cluster(chain, route.next_node)
+    for split in splits or ():
+        weight = {"value": round(split.weight * 100)}
+        cluster = action.weighted_clusters.clusters.add(
+            name=entry_cluster(chain, split.next_node), weight=weight
+        )
+        if split.definition:
+            change_headers(cluster, split.definition)
+    return message
+
+
+def change_headers(message: Any, changes: HeaderChanges) -> None:
+    """Adds changes of headers to a virtual host, a route or a weighted cluster. Raises ValueError."""
+    for problem in changes.header_problems("correct the"):  # Consul's servers store anything
+        raise ValueError(problem)
+    for headers, added, removed in (
+        (
+            changes.request_headers,
+            message.request_headers_to_add,
+            message.request_headers_to_remove,
+        ),
+        (
+            changes.response_headers,
+            message.response_headers_to_add,
+            message.response_headers_to_remove,
+        ),
+    ):
+        if not headers:
+            continue
+        removed.extend(headers.remove or ())
+        for values, action in (
+            (headers.add, "APPEND_IF_EXISTS_OR_ADD"),
+            (headers.set, "OVERWRITE_IF_EXISTS_OR_ADD"),
+        ):
+            for name, value in sorted((values or {}).items()):
+                # Otherwise a client's own value would stay if a variable is empty.
+                added.add(
+                    header={"key": name, "value": value},
+                    append_action=action,
+                    keep_empty_value=True,
+                )
+
+
+def _for_grpc(route: Any) -> Any:
+    """Returns a copy for gRPC calls, which end at their own deadline instead of after Envoy's 15 s."""
+    copy = route_components_pb2.Route()
+    copy.CopyFrom(route)
+    copy.match.grpc.SetInParent()
+    copy.route.timeout.SetInParent()  # 0 is no limit
+    copy.route.max_stream_duration.grpc_timeout_header_max.SetInParent()
+    return copy
+
+
+def string_matcher(**patterns: str) -> dict[str, Any] | None:
+    """Returns a matcher for the field that is set: `exact`, `prefix`, `suffix`, `contains` or `regex`."""
+    for kind, pattern in patterns.items():
+        if pattern:
+            return {"safe_regex": {"regex": pattern}} if kind == "regex" else {kind: pattern}
+    return None
+
+
+def named_matcher(name: str, text: dict[str, Any] | None) -> dict[str, Any]:
+    """Returns the matcher of a header or parameter. Without `text`, it only has to be present."""
+    return {"name": name, "string_match": text} if text else {"name": name, "present_match": True}
+
+
+def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
+    """Returns the matcher of requests with one of these methods."""
+    return named_matcher(":method", string_matcher(regex="|".join(methods)))
+
+
+def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
+    if wanted.case_insensitive:
+        match.case_sensitive.value = False  # Envoy does not apply this to regular expressions
+    if wanted.path_exact:
+        match.path = wanted.path_exact
+    elif wanted.path_regex:
+        match.safe_regex.regex = ("(?i)" if wanted.case_insensitive else "") + wanted.path_regex
+    else:
+        match.prefix = wanted.path_prefix or "/"
+    for header in wanted.header or ():
+        text = string_matcher(
+            exact=header.exact, prefix=header.prefix, suffix=header.suffix, regex=header.regex
+        )
+        match.headers.add(**named_matcher(header.name, text), invert_match=header.invert)
+    if wanted.methods:
+        match.headers.add(**method_matcher(wanted.methods))
+    for parameter in wanted.query_param or ():
+        text = string_matcher(exact=parameter.exact, regex=parameter.regex)
+        match.query_parameters.add(**named_matcher(parameter.name, text))
+
+
+def _set_timeouts(
+    action: Any, destination: ServiceRouteDestination, ends: list[DiscoveryGraphNode]
+) -> None:
+    """A route without a timeout has the longest one of its resolvers. A negative one means no limit."""
+    of_resolvers = (end.resolver.request_timeout_ns or 0 for end in ends if end.resolver)
+    longest_ns = max(of_resolvers, key=lambda ns: (ns < 0, ns), default=0)
+    if timeout_ns := destination.request_timeout_ns or longest_ns:
+        action.timeout.CopyFrom(duration(max(timeout_ns, 0) / 1e9))
+    if destination.idle_timeout_ns:
+        action.idle_timeout.CopyFrom(duration(max(destination.idle_timeout_ns, 0) / 1e9))
+
+
+def _set_retries(retries: Any, destination: ServiceRouteDestination, attempts: int) -> None:
+    # A request that has reached no instance can always be sent again, and failover depends on that.
+    retries.retry_on = "connect-failure,refused-stream,reset-before-request,retriable-headers"
+    retries.retriable_headers.add(name=UNREACHED_HEADER, present_match=True)
+    retries.num_retries.value = destination.num_retries or attempts - 1
+    retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
+    retries.retry_back_off.max_interval.CopyFrom(duration(CONNECT_BACKOFF_S[1]))
+    conditions = set(destination.retry_on or ()).difference(retries.retry_on.split(","))
+    if destination.retry_on_status_codes:
+        conditions.add("retriable-status-codes")
+        retries.retriable_status_codes.extend(destination.retry_on_status_codes)
+    if conditions:
+        retries.retry_on += "," + ",".join(sorted(conditions))
+        retries.num_retries.value = destination.num_retries or 1  # as in Consul

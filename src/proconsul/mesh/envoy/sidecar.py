@@ -1,0 +1,280 @@
+"""The snapshot of a sidecar proxy, and the Envoy resources that follow from it.
+
+A sidecar has a public listener for calls to its service, a local listener for each upstream, and one for
+each exposed path. Names and settings are those of the reference's agent/xds/listeners.go.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 import (
+    ConnectionLimit,
+)
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.catalog.types import ExposePath
+from proconsul.domain.mesh.config_entries.upstream_config import EXACT_BALANCE, balance_problems
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.escape_hatches import parse_resource
+from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route
+from proconsul.mesh.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
+from proconsul.mesh.envoy.jwt import with_keyless_fallback
+from proconsul.mesh.envoy.listeners import (
+    Bind,
+    inspecting_listener,
+    network_filter,
+    new_listener,
+    upstream_tcp_filter,
+)
+from proconsul.mesh.envoy.names import target_cluster, upstream_statistics
+from proconsul.mesh.envoy.rbac import ServiceAccess
+from proconsul.mesh.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    ResourceSet,
+    ResourceTooLargeError,
+    XdsResource,
+)
+from proconsul.mesh.envoy.routes import virtual_host
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.transparent import Interception, Outbound, add_outbound, intercept
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+
+PUBLIC_LISTENER = "public_listener"
+LOCAL_APP = "local_app"
+UPSTREAM_HATCHES = ("envoy_cluster_json", "envoy_listener_json")
+
+
+class SidecarSnapshot(Struct, frozen=True):
+    """Everything that one sidecar serves."""
+
+    trust: tls.Trust
+    leaf: tls.Leaf
+    public: Bind
+    application: ClusterEndpoint
+    protocol: str
+    access: ServiceAccess
+    config: Mapping[str, Any] | None = None
+    upstreams: tuple[tuple[Bind, ResolvedUpstream], ...] = ()
+    exposed: tuple[ExposePath, ...] = ()
+    agent_address: str = "127.0.0.1"
+    """Exposed checks may be called only from there, and from the loopback."""
+    application_socket: str = ""
+    """A Unix socket that replaces `application`, except for exposed paths."""
+    outbound: Outbound | None = None
+    interception: Interception | None = None
+    """Both are set in transparent mode."""
+    has_ipv6: bool = False
+    """True if an application on the loopback may listen on ::1."""
+
+
+def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
+    """Returns all Envoy resources of a sidecar. Equal snapshots give equal bytes."""
+    service, config, protocol = snapshot.leaf.service, snapshot.config, snapshot.protocol
+    settings = Settings(config)
+    timeout_s = settings.seconds("local_request_timeout_ms")
+    inbound = Inbound(
+        PUBLIC_LISTENER,
+        service,
+        protocol,
+        snapshot.access,
+        LOCAL_APP,
+        (),
+        timeout_s,
+        idle_timeout_ms=settings.number("local_idle_timeout_ms"),
+    )
+    assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
+    application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
+    assembly.add(LOCAL_APP, _application, *application, protocol, config)
+    if settings.text("envoy_public_listener_json"):
+        assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
+        if snapshot.interception and snapshot.interception.is_permissive:
+            assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")
+    elif chains := add_inbound(assembly, inbound):
+        is_balanced = _is_balanced(assembly, config, "balance_inbound_connections")
+        limit = settings.number("max_inbound_connections")
+        assembly.add(
+            PUBLIC_LISTENER,
+            _public_listener,
+            snapshot.public,
+            chains,
+            limit,
+            is_balanced,
+            snapshot.interception,
+        )
+    for bind, upstream in _usable_upstreams(snapshot, assembly):
+        key = (service, bind.name)
+        assembly.share_group(bind.listener, key, add_clusters, service, upstream)
+        hatches = upstream.config if upstream.config and upstream.is_plain else None
+        is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
+        assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches, is_balanced)
+    if snapshot.outbound:
+        add_outbound(assembly, service, snapshot.outbound)
+    for path in snapshot.exposed:
+        hosts = (snapshot.public, snapshot.application.host, snapshot.agent_address)
+        part = f"exposed port {path.listener_port}"
+        assembly.add(part, _exposed, path, *hosts, snapshot.has_ipv6, _connect_timeout_s(settings))
+    return assembly.finish()
+
+
+def _is_balanced(assembly: Assembly, config: Mapping[str, Any] | None, key: str) -> bool:
+    """Returns True if a listener is to spread its connections evenly over Envoy's threads."""
+    value = Settings(config).text(key) if config else ""
+    assembly.problems += balance_problems(key, value)
+    return value == EXACT_BALANCE
+
+
+def _usable_upstreams(
+    snapshot: SidecarSnapshot, assembly: Assembly
+) -> list[tuple[Bind, ResolvedUpstream]]:
+    """Leaves out upstreams whose `envoy_cluster_json` is invalid, or is named like another's cluster.
+
+    Envoy has one cluster for a name, so the calls for one service would reach the other.
+    """
+    usable, owners = [], dict[str, str]()
+    for bind, upstream in snapshot.upstreams:
+        settings = Settings(upstream.config)
+        hatches = [name for name in UPSTREAM_HATCHES if settings.text(name)]
+        if hatches and not upstream.is_plain:
+            reason = "config entries route this upstream, so remove either them or the setting"
+            assembly.leave_out(f"{hatches[0]} of {bind.listener}", reason)
+        elif "envoy_cluster_json" in hatches:
+            owners = owners or _cluster_owners(snapshot)
+            (target,) = upstream.targets.values()
+            name = assembly.share(bind.listener, bind.name, _custom_cluster_name, upstream.config)
+            if name is None:
+                continue
+            if owners.setdefault(name, target.identity) != target.identity:
+                reason = f"{name} leads elsewhere, so rename it in envoy_cluster_json"
+                assembly.leave_out(bind.listener, reason)
+                continue
+        usable.append((bind, upstream))
+    return usable
+
+
+def _custom_cluster_name(config: Mapping[str, Any] | None) -> str:
+    return str(parse_resource(Settings(config), "envoy_cluster_json").name)
+
+
+def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
+    """Returns the identity behind each generated cluster, by the cluster's name."""
+    upstreams = [upstream for _, upstream in snapshot.upstreams]
+    upstreams += snapshot.outbound.upstreams.values() if snapshot.outbound else ()
+    return {LOCAL_APP: LOCAL_APP} | {
+        target_cluster(upstream.chain, key): target.identity
+        for upstream in upstreams
+        for key, target in upstream.targets.items()
+    }
+
+
+def _connect_timeout_s(settings: Settings) -> float:
+    return settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
+
+
+def _application(
+    endpoint: ClusterEndpoint,
+    socket_path: str,
+    has_ipv6: bool,
+    protocol: str,
+    config: Mapping[str, Any] | None,
+) -> Part:
+    settings = Settings(config)
+    timeout_s = _connect_timeout_s(settings)
+    if settings.text("envoy_local_cluster_json"):
+        cluster = parse_resource(settings, "envoy_local_cluster_json")
+        yield XdsResource.of(cluster.name, cluster)
+        return
+    if socket_path:
+        resource = clusters.socket_cluster(LOCAL_APP, socket_path, timeout_s, protocol)
+    else:
+        resource = clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol, has_ipv6)
+    yield clusters.with_capacity(resource, settings.number("max_inbound_connections") or 0)
+
+
+def _public_listener(
+    bind: Bind,
+    chains: list[bytes],
+    connections_max: int | None,
+    is_balanced: bool,
+    interception: Interception | None,
+) -> Part:
+    """Envoy counts connections for each filter chain, so with a limit all callers share the first."""
+    listener = inspecting_listener(bind, chains[:1] if connections_max else chains)
+    if interception and 0 < interception.port < 65536 and interception.port != bind.port:
+        intercept(listener, interception, LOCAL_APP)
+    if connections_max:
+        limit = ConnectionLimit(
+            stat_prefix="inbound_connection_limit", max_connections={"value": connections_max}
+        )
+        for chain in listener.filter_chains:
+            chain.filters.insert(0, network_filter("connection_limit", limit))
+    if is_balanced:
+        listener.connection_balance_config.exact_balance.SetInParent()
+    yield with_keyless_fallback(XdsResource.of(bind.listener, listener))
+
+
+def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
+    """The operator's own listener gets mutual TLS and intentions, too."""
+    listener = parse_resource(Settings(config), "envoy_public_listener_json")
+    guard = connection_guard(inbound.access)
+    callers = caller_check(inbound.access)
+    socket = tls.accepting(inbound.service, inbound.protocol, callers=callers)
+    chains = [*listener.filter_chains]
+    if listener.HasField("default_filter_chain"):
+        chains.append(listener.default_filter_chain)
+    if len(chains) * (guard.ByteSize() + socket.ByteSize()) > RESOURCE_BYTES_MAX:
+        raise ResourceTooLargeError
+    for chain in chains:
+        chain.filters.insert(0, guard)
+        chain.transport_socket.CopyFrom(socket)
+    yield XdsResource.of(listener.name, listener)
+
+
+def _upstream_listener(
+    bind: Bind, chain: CompiledDiscoveryChain, config: Mapping[str, Any] | None, is_balanced: bool
+) -> Part:
+    settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
+    if settings.text("envoy_listener_json"):
+        listener = parse_resource(settings, "envoy_listener_json")
+    elif chain.protocol in HTTP_PROTOCOLS:
+        host = virtual_host(chain, ["*"])
+        yield routes_resource(listener.name, [host])
+        proxy = http_filter(upstream_statistics(bind.name, chain), chain.protocol, listener.name)
+        listener.filter_chains.add(filters=[proxy])
+    else:
+        listener.filter_chains.add(filters=[upstream_tcp_filter(bind.name, chain)])
+    if is_balanced:
+        listener.connection_balance_config.exact_balance.SetInParent()
+    yield XdsResource.of(listener.name, listener)
+
+
+def _exposed(
+    path: ExposePath, public: Bind, application: str, agent: str, has_ipv6: bool, timeout_s: float
+) -> Part:
+    """Yields a listener without TLS that leads to one path of the application."""
+    protocol, name = path.protocol.lower() or "http", re.sub("[^a-zA-Z0-9]", "", path.path)
+    cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
+    endpoint = ClusterEndpoint(application, path.local_path_port)
+    yield clusters.local_cluster(cluster, endpoint, timeout_s, protocol, has_ipv6)
+    bind = replace(public, name=f"exposed_path_{name}", port=path.listener_port)
+    listener = new_listener(bind, "INBOUND")
+    route = single_route(cluster, 0, path.path or "/")
+    yield routes_resource(listener.name, [route])
+    proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)
+    match = listener.filter_chains.add(filters=[proxy]).filter_chain_match
+    # On a kernel without IPv6, Envoy rejects a listener that mentions such an address.
+    callers = {"127.0.0.0/8", agent} | ({"::1"} if ":" in bind.host else set())
+    for caller in sorted(callers) if path.parsed_from_check else ():
+        network = ipaddress.ip_network(caller)
+        match.source_prefix_ranges.add(
+            address_prefix=str(network.network_address), prefix_len={"value": network.prefixlen}
+        )
+    yield XdsResource.of(listener.name, listener)

@@ -1,0 +1,115 @@
+"""The snapshot of a terminating gateway, and the Envoy resources that follow from it.
+
+The gateway accepts calls from the mesh for services that have no proxy, with their certificates and their
+intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xds/listeners.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from itertools import product
+
+from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
+from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.balancing import balance_cluster
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.inbound import Inbound, add_inbound
+from proconsul.mesh.envoy.jwt import with_keyless_fallback
+from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
+from proconsul.mesh.envoy.names import SHADOWED, is_valid_sni, service_sni, service_statistics
+from proconsul.mesh.envoy.rbac import ServiceAccess
+from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceSet, ResourceTooLargeError
+
+
+@dataclass(frozen=True, slots=True)
+class ExternalService:
+    """A service behind the gateway."""
+
+    link: LinkedService
+    leaf: tls.Leaf
+    protocol: str
+    access: ServiceAccess
+    subsets: Mapping[str, tuple[ClusterEndpoint, ...]]
+    """The instances of each subset. The subset "" has all of them."""
+    connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
+    balancer: LoadBalancer | None = None
+    rewrites_host: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class TerminatingGatewaySnapshot:
+    """Everything that one terminating gateway serves."""
+
+    datacenter: str
+    trust: tls.Trust
+    binds: tuple[Bind, ...]
+    services: tuple[ExternalService, ...]
+    is_dns_logical: bool = False
+    """True if a host name stands for one endpoint, and not for one at each of its addresses."""
+
+
+def terminating_gateway_resources(
+    snapshot: TerminatingGatewaySnapshot, assembly: Assembly
+) -> ResourceSet:
+    """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
+    inbounds: dict[str, Inbound] = {}
+    domains = sorted({snapshot.trust.domain, *snapshot.trust.other_domains})
+    # Shorter names come first, so that the subset `v1` of `db` is before the service `v1.db`.
+    for service in sorted(snapshot.services, key=lambda service: service.leaf.service.count(".")):
+        name = service.leaf.service
+        assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
+        for domain, subset in product(domains, sorted(service.subsets)):
+            sni = service_sni(name, snapshot.datacenter, domain, subset=subset)
+            if sni in inbounds and inbounds[sni].service.lower() != name.lower():
+                assembly.leave_out(name, SHADOWED)
+            if sni in inbounds or not is_valid_sni(sni):
+                continue
+            assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
+            inbounds[sni] = Inbound(
+                name=service_statistics(name, snapshot.datacenter),
+                service=name,
+                protocol=service.protocol,
+                access=service.access,
+                cluster=sni,
+                server_names=(sni,),
+                connect_attempts=SERVICE_ATTEMPTS_MAX,
+                bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
+                balancer=service.balancer,
+                rewrites_host=service.rewrites_host,
+            )
+    chains = _add_inbounds(assembly, inbounds.values())
+    assembly.add("the listener", _listeners, snapshot.binds, chains)
+    return assembly.finish()
+
+
+def _listeners(binds: Iterable[Bind], chains: list[bytes]) -> Part:
+    yield from map(with_keyless_fallback, gateway_listeners(binds, "terminating_gateway", chains))
+
+
+def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> list[bytes]:
+    """Returns the filter chains. If they are too large, the chains for single callers are dropped first."""
+    every: dict[str, list[bytes]] = {}
+    needed: dict[str, list[bytes]] = {}
+    size = 0
+    for inbound in inbounds:
+        chains = add_inbound(assembly, inbound)
+        every.setdefault(inbound.service, []).extend(chains)
+        needed.setdefault(inbound.service, []).extend(chains[:1])
+        size += sum(map(len, chains))
+    if size <= RESOURCE_BYTES_MAX:
+        return assembly.fit(every)
+    assembly.leave_out("the filter chain of each caller", ResourceTooLargeError())
+    return assembly.fit(needed)
+
+
+def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:
+    cluster = clusters.new_cluster(name, service.connect_timeout_s, service.protocol)
+    balance_cluster(cluster, service.balancer)
+    if service.link.ca_file:
+        alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)
+        cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))
+    priorities = (Priority(service.subsets[subset]),)
+    return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)

@@ -1,0 +1,190 @@
+"""Mutual TLS between proxies, and TLS towards the outside of the mesh.
+
+Certificates are resources of their own (SDS). Listeners and clusters only name them, so a renewal changes
+neither, and closes no connection. Unlike Consul 1.8, a caller checks which service has answered
+(CVE-2021-32574).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from envoy.config.core.v3 import base_pb2
+from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
+
+from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
+from proconsul.domain.mesh.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
+from proconsul.mesh.envoy.assembly import Part
+from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS
+from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
+from proconsul.util.address import is_ip
+
+ROOTS_SECRET = "roots"
+_SOCKET = "envoy.transport_sockets.tls"
+
+
+@dataclass(frozen=True, slots=True)
+class Trust:
+    """The trust domain of the mesh (`<cluster id>.consul`), and all its root certificates."""
+
+    domain: str
+    roots_pem: str
+    other_domains: tuple[str, ...] = ()
+    """The trust domains of further roots. Peers use them while the datacenter moves to another mesh."""
+
+
+@dataclass(frozen=True, slots=True)
+class Leaf:
+    """The certificate of a service, with its intermediates and its key."""
+
+    service: str
+    chain_pem: str
+    key_pem: str = field(repr=False)
+
+
+def secrets(trust: Trust, leaf: Leaf) -> Part:
+    """Yields the secrets with which a proxy acts for a service."""
+    roots = secret_pb2.Secret(name=ROOTS_SECRET)
+    roots.validation_context.trusted_ca.inline_string = trust.roots_pem
+    yield XdsResource.of(roots.name, roots)
+    own = secret_pb2.Secret(name=_leaf_secret(leaf.service))
+    own.tls_certificate.certificate_chain.inline_string = leaf.chain_pem
+    own.tls_certificate.private_key.inline_string = leaf.key_pem
+    yield XdsResource.of(own.name, own)
+
+
+def accepting(service: str, protocol: str, *, callers: Any) -> Any:
+    """Returns the transport socket of a listener that shows the certificate of `service`.
+
+    `callers` is the `validation` of their certificates. Native gRPC clients insist on the ALPN name `h2`.
+    `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol.
+    """
+    context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
+    alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()
+    return _socket(context, _common(service, alpn), callers)
+
+
+def accepting_external(gateway: str, wanted: GatewayTLSConfig, alpn: Sequence[str]) -> Any | None:
+    """Returns the transport socket of an ingress gateway's listener, or None if it has no TLS."""
+    source = wanted.source
+    if not (wanted.enabled or source.cluster_name or source.cert_resource):
+        return None
+    context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(gateway, alpn))
+    restrict(context, wanted.options)
+    if source.cert_resource:
+        secret = context.common_tls_context.tls_certificate_sds_secret_configs[0]
+        secret.name, server = source.cert_resource, secret.sds_config.api_config_source
+        server.api_type, server.transport_api_version = "GRPC", "V3"
+        server.grpc_services.add(envoy_grpc={"cluster_name": source.cluster_name})
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
+def calling(
+    service: str,
+    sni: str,
+    identities: Iterable[str],
+    alpn: Sequence[str],
+    *,
+    awaits_application: bool = False,
+) -> Any:
+    """Returns the socket by which `service` calls one of the SPIFFE `identities`, or anybody.
+
+    With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
+    That Envoy answers the first message immediately, but reads no second one before it has connected. So the
+    caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
+    """
+    # The catalog finds a service regardless of case.
+    called = validation({"exact": uri, "ignore_case": True} for uri in identities)
+    common = _common(service, alpn)
+    if awaits_application:
+        common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
+    return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called)
+
+
+def calling_external(link: LinkedService, alpn: Sequence[str]) -> Any:
+    """Returns the transport socket towards a service outside of the mesh. Envoy reads the files."""
+    context = tls_pb2.UpstreamTlsContext(sni=link.sni)
+    common = context.common_tls_context
+    common.tls_params.tls_maximum_protocol_version = "TLSv1_3"
+    common.alpn_protocols.extend(alpn)
+    common.validation_context.trusted_ca.filename = link.ca_file
+    if link.sni:
+        names = common.validation_context.match_typed_subject_alt_names
+        names.add(san_type="DNS", matcher={"exact": link.sni})
+    if link.cert_file:
+        common.tls_certificates.add(
+            certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
+        )
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
+def calling_host(host: str, roots: dict[str, str], *, sends_sni: bool) -> Any:
+    """Returns the socket towards a web server. `roots` is a `DataSource`. Names are always sent as SNI."""
+    context = tls_pb2.UpstreamTlsContext(
+        sni=host if sends_sni or not is_ip(host) else "",
+        common_tls_context={
+            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+            "validation_context": {"trusted_ca": roots},
+        },
+    )
+    names = context.common_tls_context.validation_context.match_typed_subject_alt_names
+    names.add(san_type="IP_ADDRESS" if is_ip(host) else "DNS", matcher={"exact": host})
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
+def validation(identities: Iterable[Any]) -> Any:
+    """Returns the check of a peer's certificate. Raises `ResourceTooLargeError`.
+
+    The peer's SPIFFE ID has to fit one of the matchers, if there are any.
+    """
+    names = (
+        common_pb2.SubjectAltNameMatcher(san_type="URI", matcher=matcher) for matcher in identities
+    )
+    return common_pb2.CertificateValidationContext(
+        match_typed_subject_alt_names=within_limit(names)
+    )
+
+
+def is_mutual(context: Any) -> bool:
+    """Returns True if the TLS context of a listener or a cluster has other proxies as its peers."""
+    peers = context.common_tls_context.combined_validation_context
+    return bool(peers.validation_context_sds_secret_config.name == ROOTS_SECRET)
+
+
+def restrict(context: Any, options: TlsOptions) -> None:
+    """Sets the versions and cipher suites in the TLS context of a listener or a cluster."""
+    parameters = context.common_tls_context.tls_params
+    if options.tls_min_version in TLS_VERSIONS:
+        parameters.tls_minimum_protocol_version = options.tls_min_version
+    if options.tls_max_version in TLS_VERSIONS:
+        parameters.tls_maximum_protocol_version = options.tls_max_version
+    suites = dict.fromkeys(options.cipher_suites or ())
+    parameters.cipher_suites.extend(CIPHER_SUITES[suite] for suite in suites)
+
+
+def _common(service: str, alpn: Sequence[str]) -> Any:
+    return tls_pb2.CommonTlsContext(
+        tls_params={"tls_maximum_protocol_version": "TLSv1_3"},  # Envoy's clients stop at 1.2
+        tls_certificate_sds_secret_configs=[_sds(_leaf_secret(service))],
+        alpn_protocols=alpn,
+    )
+
+
+def _leaf_secret(service: str) -> str:
+    return f"leaf:{service}"
+
+
+def _sds(name: str) -> Any:
+    return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
+
+
+def _socket(context: Any, common: Any, peers: Any | None) -> Any:
+    context.common_tls_context.CopyFrom(common)
+    if peers is not None:
+        combined = context.common_tls_context.combined_validation_context
+        combined.default_validation_context.CopyFrom(peers)
+        combined.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))

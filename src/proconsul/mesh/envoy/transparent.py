@@ -1,0 +1,237 @@
+"""The listeners of a transparent proxy, which select a filter chain by the address that a program dialed.
+
+iptables redirects the connections (`connect redirect-traffic`), and the kernel remembers their original
+destination. Each address has its own chain, so a change of one service closes no connection to another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_network
+from typing import Any
+
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain, ListenerFilter
+from envoy.extensions.filters.listener.http_inspector.v3.http_inspector_pb2 import HttpInspector
+from envoy.extensions.filters.listener.original_dst.v3.original_dst_pb2 import OriginalDst
+from envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2 import TlsInspector
+from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
+from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
+from msgspec import Struct
+
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.mesh.virtual_ips import RESERVED_NETWORKS
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route
+from proconsul.mesh.envoy.listeners import (
+    Bind,
+    network_filter,
+    new_listener,
+    tcp_filter,
+    upstream_tcp_filter,
+)
+from proconsul.mesh.envoy.names import service_statistics, source_hint, upstream_statistics
+from proconsul.mesh.envoy.resources import XdsResource, encode, pack, within_limit
+from proconsul.mesh.envoy.routes import virtual_host
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
+from proconsul.util.address import is_ip
+
+OUTBOUND_LISTENER = "outbound_listener"
+PASSTHROUGH = "original-destination"
+INSPECTION_TIMEOUT_S = 2.0
+"""How long a program that waits for its server to speak is delayed, on a port with host names."""
+
+
+class Dialed(Struct, frozen=True, order=True):
+    """An IP address or a host name that programs dial. The port 0 stands for all ports of an address."""
+
+    host: str
+    port: int = 0
+
+
+class DirectTarget(Struct, frozen=True):
+    """A service whose instances are dialed by their own addresses."""
+
+    service: str
+    names: UpstreamTarget
+    connect_timeout_s: float
+
+
+class Outbound(Struct, frozen=True):
+    """Where redirected connections go. No key is in both `upstreams` and `instances`."""
+
+    bind: Bind
+    upstreams: dict[Dialed, ResolvedUpstream]
+    instances: dict[Dialed, DirectTarget]
+    """The instances that are dialed directly."""
+    mesh_destinations_only: bool
+    ambiguous: tuple[Dialed, ...]
+    """Several services claim these addresses. Calls are refused, as they would leave without mutual TLS."""
+
+
+class Interception(Struct, frozen=True):
+    """How the public listener treats connections that were meant for the application's own port."""
+
+    port: int
+    is_permissive: bool
+    is_dialed_directly: bool
+
+
+def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
+    """Adds the outbound listener of the service `source`, with its routes and clusters."""
+    filters = dict.fromkeys(outbound.ambiguous, encode(_refusal()))
+    http_hosts: dict[int, dict[str, CompiledDiscoveryChain | None]] = {}
+    for dialed in outbound.ambiguous:
+        if not is_ip(dialed.host):
+            http_hosts.setdefault(dialed.port, {})[dialed.host] = None
+    for dialed, upstream in outbound.upstreams.items():
+        chain = upstream.chain
+        name = f"{chain.service_name}:{dialed.host}:{dialed.port}"
+        assembly.share_group(name, (source, name), add_clusters, source, upstream)
+        if chain.protocol in HTTP_PROTOCOLS and not is_ip(dialed.host):
+            http_hosts.setdefault(dialed.port, {})[dialed.host] = chain
+        else:
+            built = assembly.share(name, name, _upstream_filter, name, chain)
+            filters[dialed], routes = built or (encode(_refusal()), [])
+            assembly.resources += routes
+    for dialed, target in outbound.instances.items():
+        name = f"passthrough~{target.names.sni}"
+        assembly.add(name, _direct_cluster, name, source, target)
+        statistics = service_statistics(target.service, target.names.datacenter)
+        filters[dialed] = encode(tcp_filter(statistics, name, 1))
+    if is_open := not outbound.mesh_destinations_only:
+        assembly.add(PASSTHROUGH, _passthrough_cluster)
+    for port, hosts in http_hosts.items():
+        assembly.add(_host_routes_name(port), _host_routes, port, hosts, is_open)
+    assembly.add(OUTBOUND_LISTENER, _listener, outbound.bind, filters, sorted(http_hosts), is_open)
+
+
+def _upstream_filter(name: str, chain: CompiledDiscoveryChain) -> tuple[bytes, list[XdsResource]]:
+    if chain.protocol not in HTTP_PROTOCOLS:
+        return encode(upstream_tcp_filter(chain.service_name, chain)), []
+    proxy = http_filter(upstream_statistics(chain.service_name, chain), chain.protocol, name)
+    return encode(proxy), [routes_resource(name, [virtual_host(chain, ["*"])])]
+
+
+def _host_routes_name(port: int) -> str:
+    return f"destinations~{port}"
+
+
+def _host_routes(
+    port: int, chains: dict[str, CompiledDiscoveryChain | None], is_open: bool
+) -> Part:
+    """A host without a chain has no routes, so Envoy responds with 404."""
+    hosts = []
+    for host, chain in chains.items():
+        domains = [host, f"{host}:{port}"]
+        hosts.append(virtual_host(chain, domains) if chain else {"name": host, "domains": domains})
+    others = [single_route(PASSTHROUGH, 0)] if is_open else []
+    yield routes_resource(_host_routes_name(port), hosts + others)
+
+
+def _listener(
+    bind: Bind, filters: dict[Dialed, bytes], http_ports: Sequence[int], is_open: bool
+) -> Part:
+    listener = new_listener(bind, "OUTBOUND")
+    listener.listener_filters.append(_listener_filter("original_dst", OriginalDst()))
+    if inspected := {*http_ports, *(dialed.port for dialed in filters if not is_ip(dialed.host))}:
+        elsewhere = {"not_match": _any_port(inspected)}
+        for name, config in ("tls_inspector", TlsInspector()), ("http_inspector", HttpInspector()):
+            inspector = _listener_filter(name, config, filter_disabled=elsewhere)
+            listener.listener_filters.append(inspector)
+        listener.listener_filters_timeout.CopyFrom(clusters.duration(INSPECTION_TIMEOUT_S))
+        listener.continue_on_listener_filters_timeout = True
+    listener.filter_chains.extend(within_limit(_filter_chains(filters, http_ports)))
+    others = tcp_filter(f"upstream.{PASSTHROUGH}", PASSTHROUGH, 1) if is_open else _refusal()
+    listener.default_filter_chain.filters.append(others)
+    yield XdsResource.of(listener.name, listener)
+
+
+def _filter_chains(filters: dict[Dialed, bytes], http_ports: Sequence[int]) -> Iterator[Any]:
+    """Envoy selects by the port first and never backtracks, so each port repeats the chains for all ports."""
+    by_port: dict[int, dict[str, bytes]] = {port: {} for port in (0, *http_ports)}
+    for dialed, proxy in filters.items():
+        by_port.setdefault(dialed.port, {})[dialed.host] = proxy
+    for port, own in sorted(by_port.items()):
+        on_port = {"destination_port": {"value": port}} if port else {}
+        for host, proxy in sorted((own | by_port[0]).items()):
+            match = {"prefix_ranges": [_range(host)]} if is_ip(host) else {"server_names": [host]}
+            chain = FilterChain(filter_chain_match={**on_port, **match})
+            chain.filters.add().MergeFromString(proxy)
+            yield chain
+        # Calls for a denied service must not leave the host, and calls for this listener must not loop.
+        reserved = {"prefix_ranges": [_range(str(network)) for network in RESERVED_NETWORKS]}
+        yield FilterChain(filter_chain_match={**on_port, **reserved}, filters=[_refusal()])
+        if port in http_ports:
+            name = _host_routes_name(port)
+            http = {
+                "transport_protocol": "raw_buffer",
+                "application_protocols": ["http/1.1", "h2c"],
+            }
+            manager = http_filter(f"upstream_{name}", "http", name)
+            yield FilterChain(filter_chain_match={**on_port, **http}, filters=[manager])
+
+
+def intercept(listener: Any, wanted: Interception, application: str) -> None:
+    """Changes a public listener. Permissive mode adds only chains, so a switch spares other calls."""
+    if wanted.is_dialed_directly:
+        listener.continue_on_listener_filters_timeout = True
+    else:  # the application may be the first to speak
+        (inspector,) = listener.listener_filters
+        inspector.MergeFrom(ListenerFilter(filter_disabled=_any_port([wanted.port])))
+    listener.listener_filters.insert(0, _listener_filter("original_dst", OriginalDst()))
+    if not wanted.is_permissive:
+        return
+    for chain in list(listener.filter_chains) if wanted.is_dialed_directly else ():
+        direct = listener.filter_chains.add()
+        direct.CopyFrom(chain)
+        direct.name += "~direct"
+        direct.filter_chain_match.destination_port.value = wanted.port
+        direct.filter_chain_match.server_names.append("*.consul")
+    listener.filter_chains.add(
+        filter_chain_match={"destination_port": {"value": wanted.port}},
+        filters=[tcp_filter("permissive_public_listener", application, 1)],
+    )
+
+
+def _passthrough_cluster() -> Part:
+    cluster = _original_destination(PASSTHROUGH, clusters.CONNECT_TIMEOUT_S)
+    both: dict[str, Any] = {"http_protocol_options": {}, "http2_protocol_options": {}}
+    options = HttpProtocolOptions(use_downstream_protocol_config=both)
+    cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
+    yield XdsResource.of(PASSTHROUGH, cluster)
+
+
+def _direct_cluster(name: str, source: str, direct: DirectTarget) -> Part:
+    cluster, target = _original_destination(name, direct.connect_timeout_s), direct.names
+    identities = sorted((target.identity, *target.aliases))
+    socket = tls.calling(source, target.sni, identities, [source_hint(source)])
+    cluster.transport_socket.CopyFrom(socket)
+    yield XdsResource.of(name, cluster)
+
+
+def _original_destination(name: str, connect_timeout_s: float) -> Any:
+    cluster = clusters.new_cluster(name, connect_timeout_s)
+    cluster.ClearField("outlier_detection")
+    cluster.type, cluster.lb_policy = cluster.ORIGINAL_DST, cluster.CLUSTER_PROVIDED
+    return cluster
+
+
+def _refusal() -> Any:
+    return network_filter("direct_response", direct_response_pb2.Config())
+
+
+def _listener_filter(name: str, settings: Any, **fields: Any) -> Any:
+    name = f"envoy.filters.listener.{name}"
+    return ListenerFilter(name=name, typed_config=pack(settings), **fields)
+
+
+def _any_port(ports: Iterable[int]) -> dict[str, Any]:
+    rules = [{"destination_port_range": {"start": port, "end": port + 1}} for port in sorted(ports)]
+    return {"or_match": {"rules": rules}} if len(rules) > 1 else rules[0]
+
+
+def _range(address: str) -> dict[str, Any]:
+    network = ip_network(address)
+    return {"address_prefix": str(network[0]), "prefix_len": {"value": network.prefixlen}}

@@ -1,0 +1,289 @@
+"""The clusters by which a sidecar or an ingress gateway calls a service, and how they fail over.
+
+Clusters have the names that Consul gives them (agent/xds/clusters.go), since dashboards use these. Consul
+fails over only when the catalog reports that no instance is healthy, which a dead datacenter never does.
+Here, Envoy knows all targets in advance, and moves on as soon as a connection fails.
+
+Statistics say which target got the calls. For HTTP, each target is a zone. Envoy has no statistics by zone
+for TCP, so there the statistics of a cluster are named after its target.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from envoy.config.cluster.v3 import cluster_pb2
+from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
+from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.discovery_chain.types import (
+    CompiledDiscoveryChain,
+    DiscoveryGraphNode,
+    DiscoveryResolver,
+)
+from proconsul.domain.mesh.rules import failover_order
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.balancing import balance_cluster
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
+from proconsul.mesh.envoy.escape_hatches import parse_resource
+from proconsul.mesh.envoy.names import entry_cluster, source_hint, target_cluster
+from proconsul.mesh.envoy.resources import XdsResource, pack
+from proconsul.mesh.envoy.settings import Settings
+
+FAILOVER_TIMEOUT_S = 0.75
+"""The default connect timeout if there is another endpoint. TCP and TLS take up to three round trips, so
+a datacenter that is known to be far away gets four."""
+PING_AFTER_S = 0.1
+"""A request for HTTP/2 comes with a ping if the connection has been silent for this time."""
+
+
+class UpstreamTarget(Struct, frozen=True):
+    """The instances of a service in one datacenter, or the gateways that lead to them."""
+
+    datacenter: str
+    sni: str
+    identity: str
+    """The SPIFFE ID that has to answer; "" for an external service."""
+    endpoints: tuple[ClusterEndpoint, ...] | None
+    """None while the datacenter has not answered. Envoy then keeps the endpoints that it has."""
+    is_routed_by_sni: bool = False
+    last_resort: UpstreamTarget | None = None
+    """It replaces this target if no target is healthy. Often no agent runs the checks of external services,
+    so their terminating gateways are then still tried, as in Consul."""
+    aliases: tuple[str, ...] = ()
+    """The same identity in the other trusted trust domains."""
+    round_trip_ms: int = 0
+    """0 if it is not known."""
+    failover_id: str = ""
+    """Its ID in the chain. `_stages` sets it for the targets of a resolver that fails over."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if an endpoint is healthy, or if the endpoints are not known yet."""
+        return self.endpoints is None or any(endpoint.healthy for endpoint in self.endpoints)
+
+
+class ResolvedUpstream(Struct, frozen=True):
+    """A service that a proxy calls. `targets` has all targets of the chain, by their IDs."""
+
+    chain: CompiledDiscoveryChain
+    targets: Mapping[str, UpstreamTarget]
+    config: Mapping[str, Any] | None = None
+
+    @property
+    def is_plain(self) -> bool:
+        """True if no config entry routes the calls. As in Consul, escape hatches apply only then."""
+        resolver = (self.chain.nodes or {})[self.chain.start_node].resolver
+        if resolver is None or not resolver.default:
+            return False
+        return (self.chain.targets or {})[resolver.target].service == self.chain.service_name
+
+
+class _Cluster(Struct, frozen=True):
+    """The settings of one cluster."""
+
+    name: str
+    statistics: str
+    """The name of its statistics, or "" for `name`."""
+    source: str
+    sni: str
+    identities: tuple[str, ...]
+    protocol: str
+    connect_timeout_s: float
+    has_fallback: bool
+    """True if a later cluster has healthy endpoints."""
+    has_other_instances: bool
+    """True if a second attempt leads to another instance, and not only through another gateway."""
+    fails_over: bool
+    config: Mapping[str, Any] | None
+    is_plain: bool
+    balancer: LoadBalancer | None
+
+
+def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
+    """Adds the clusters by which the service `source` calls an upstream, with their endpoints."""
+    chain = upstream.chain
+    for key, node in sorted((chain.nodes or {}).items()):
+        if node.resolver is None:
+            continue
+        stages = _stages(upstream, node.resolver)
+        first = target_cluster(chain, node.resolver.target)
+        names = [first, *(f"failover-target~{number}~{first}" for number in range(1, len(stages)))]
+        # As in Consul, the first healthy target gets the usual name. It keeps its own cluster, too, because
+        # Envoy replaces clusters one by one, and calls would find no endpoint in between.
+        best = next((number for number, stage in enumerate(stages) if stage[0].is_healthy), 0)
+        for number, name in enumerate(names):
+            remaining = stages[number or best :]
+            _add_stage(assembly, name, source, upstream, node, remaining)
+        if (entry := entry_cluster(chain, key)) != first:
+            order = [first, *names[best + 1 :], *names[1 : best + 1]]
+            assembly.add(entry, _aggregate, entry, order)
+
+
+def _stages(upstream: ResolvedUpstream, resolver: DiscoveryResolver) -> list[list[UpstreamTarget]]:
+    """Returns the targets of each cluster, in the order in which they are tried.
+
+    Targets are priorities of one cluster, unless each needs its own server name.
+    """
+    order = failover_order(resolver)
+    unreachable = (resolver.failover and resolver.failover.unreachable) or ()
+    chosen = {key: upstream.targets[key] for key in order if key not in unreachable}
+    if not any(target.is_healthy for target in chosen.values()):
+        chosen = {key: upstream.targets[key].last_resort or upstream.targets[key] for key in order}
+    targets = [
+        replace(target, failover_id=key) if resolver.failover else target
+        for key, target in chosen.items()
+    ]
+    if not any(target.is_routed_by_sni for target in targets):
+        return [targets]
+    return [[target] for target in targets]
+
+
+def _add_stage(
+    assembly: Assembly,
+    name: str,
+    source: str,
+    upstream: ResolvedUpstream,
+    node: DiscoveryGraphNode,
+    stages: Sequence[Sequence[UpstreamTarget]],
+) -> None:
+    """Adds the cluster for the first of `stages`."""
+    targets, resolver = stages[0], node.resolver or DiscoveryResolver()
+    has_fallback = any(stage[0].is_healthy for stage in stages[1:])
+    has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
+    is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
+    hurried_s = max(FAILOVER_TIMEOUT_S, *(4 * target.round_trip_ms / 1000 for target in targets))
+    cluster = _Cluster(
+        name=name,
+        statistics=_statistics(name, upstream.chain, resolver, targets),
+        source=source,
+        sni=targets[0].sni,
+        identities=tuple(
+            uri
+            for target in targets
+            if target.identity
+            for uri in sorted((target.identity, *target.aliases))
+        ),
+        protocol=upstream.chain.protocol,
+        connect_timeout_s=hurried_s if is_hurried else resolver.connect_timeout_ns / 1e9,
+        has_fallback=has_fallback,
+        has_other_instances=has_fallback or (has_choice and not targets[0].is_routed_by_sni),
+        fails_over=has_fallback or len(targets) > 1,
+        config=upstream.config,
+        is_plain=upstream.is_plain,
+        balancer=node.load_balancer or None,
+    )
+    # Endpoints change often. If they are a part of their own, the cluster is not computed again.
+    are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
+    assembly.add(name, _cluster, cluster, () if are_separate else targets)
+
+
+def _statistics(
+    name: str,
+    chain: CompiledDiscoveryChain,
+    resolver: DiscoveryResolver,
+    targets: Sequence[UpstreamTarget],
+) -> str:
+    """Returns the name for the statistics of a TCP cluster that leads to a failover target, or ""."""
+    used = next((target for target in targets if target.is_healthy), targets[0]).failover_id
+    if chain.protocol in HTTP_PROTOCOLS or used in {"", resolver.target}:
+        return ""
+    # Clusters with equal statistics would overwrite each other's gauges, so the prefix is unique.
+    return f"failover-{zlib.crc32(name.encode(errors='replace')):08x}~{target_cluster(chain, used)}"
+
+
+def _separate_endpoints(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
+    """Yields nothing if the endpoints are unknown or have host names, or for an escape hatch."""
+    is_known = any(target.endpoints is not None for target in targets)
+    if is_known and not Settings(wanted.config).text("envoy_cluster_json"):
+        endpoints, has_names = assignment(wanted.name, _priorities(targets))
+        if not has_names:
+            yield endpoints
+
+
+def _priorities(targets: Sequence[UpstreamTarget]) -> tuple[Priority, ...]:
+    return tuple(
+        Priority(target.endpoints or (), target.datacenter, target.failover_id)
+        for target in targets
+    )
+
+
+def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
+    settings = Settings(wanted.config)
+    priorities = _priorities(targets)
+    # Servers in Go refuse a handshake that offers no protocol that they know.
+    alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
+    if wanted.is_plain and settings.text("envoy_cluster_json"):
+        cluster = parse_resource(settings, "envoy_cluster_json")
+        socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
+        cluster.transport_socket.CopyFrom(socket)
+        yield XdsResource.of(cluster.name, cluster)
+        if cluster.type == cluster_pb2.Cluster.EDS:
+            name = cluster.eds_cluster_config.service_name or cluster.name
+            yield assignment(name, priorities)[0]
+        return
+    cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
+    cluster.alt_stat_name = wanted.statistics
+    balance_cluster(cluster, wanted.balancer)
+    awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
+    socket = tls.calling(
+        wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits
+    )
+    cluster.transport_socket.CopyFrom(socket)
+    cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
+    if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.fails_over:
+        # All calls share one connection, so only a ping shows that the route is dead.
+        pings = {
+            "connection_idle_interval": clusters.duration(PING_AFTER_S),
+            "timeout": cluster.connect_timeout,
+        }
+        clusters.use_http2(cluster, connection_keepalive=pings)
+    _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
+    clusters.set_limits(cluster, settings.block("limits"))
+    resources = clusters.with_endpoints(cluster, priorities)
+    is_known = any(target.endpoints is not None for target in targets)
+    yield from resources if is_known else resources[:1]
+
+
+def _set_ejection(detection: Any, check: Settings, wanted: _Cluster) -> None:
+    """An endpoint is left out for 1 to 10 s after a failure, but never the last one that calls could use."""
+    detection.max_ejection_percent.value = 100 if wanted.has_fallback else 99
+    detection.enforcing_consecutive_5xx.value = 100
+    detection.base_ejection_time.seconds, detection.max_ejection_time.seconds = 1, 10
+    if failures := check.number("max_failures"):
+        detection.consecutive_5xx.value = detection.consecutive_local_origin_failure.value = (
+            failures
+        )
+        detection.ClearField("base_ejection_time")  # Envoy's 30 s, as with Consul
+        detection.ClearField("max_ejection_time")
+    if interval_s := check.seconds("interval"):
+        detection.interval.CopyFrom(clusters.duration(interval_s))
+    if base_s := check.seconds("base_ejection_time"):
+        detection.base_ejection_time.CopyFrom(clusters.duration(base_s))
+        detection.ClearField("max_ejection_time")  # Envoy takes 300 s, or the base if that is more
+    if (percent := check.number("max_ejection_percent")) is not None:
+        detection.max_ejection_percent.value = min(percent, 100)
+    if (percent := check.number("enforcing_consecutive_5xx")) is not None:
+        # Consul counts failed connections as 5xx, too.
+        detection.enforcing_consecutive_5xx.value = min(percent, 100)
+        detection.enforcing_consecutive_local_origin_failure.value = min(percent, 100)
+
+
+def _aggregate(name: str, members: Sequence[str]) -> Part:
+    """Yields the cluster that leads to the first member that has a usable endpoint."""
+    cluster = cluster_pb2.Cluster(
+        name=name,
+        lb_policy=cluster_pb2.Cluster.CLUSTER_PROVIDED,
+        circuit_breakers=clusters.circuit_breakers(),
+        common_lb_config={"healthy_panic_threshold": {"value": 0}},
+    )
+    cluster.cluster_type.name = "envoy.clusters.aggregate"
+    cluster.cluster_type.typed_config.CopyFrom(pack(aggregate_pb2.ClusterConfig(clusters=members)))
+    yield XdsResource.of(name, cluster)

@@ -1,0 +1,354 @@
+"""`Intention.*` (agent/consul/intention_endpoint.go).
+
+A secondary that copies intentions sends writes to the primary.
+"""
+
+from __future__ import annotations
+
+import uuid
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.acl.filtering import AclFilter, require
+from proconsul.domain import options as o
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.bounds import long_name
+from proconsul.domain.errors import MissingPermissionError
+from proconsul.domain.federation.roles import ROLES
+from proconsul.domain.kv.session import id_problem
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import has_later_matchers, source_id
+from proconsul.mesh.config_entries.intentions import change_source
+from proconsul.mesh.config_entries.jwt_providers import providers_for
+from proconsul.mesh.intentions.replication import replicator, write_datacenter
+from proconsul.reads.query_cache import ScanResult
+from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, Scanner, refuse
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
+
+NOT_FOUND = "Intention not found"
+MATCHES_MAX = 200_000
+"""The most intentions that a request for several names may return. Wildcards repeat for every name."""
+
+
+class Intentions:
+    """Reads and writes intentions, and answers which connections they allow."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._scanner = Scanner(context)
+        self._changing_entry = FairSemaphore(1)
+        """Two changes of one entry must not begin from the same version."""
+        self._changing_by_name = FairSemaphore(1)
+
+    async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
+        intention = ixn.without_later_fields(request.intention or ixn.Intention())
+        refuse(
+            long_name(SourceName=intention.source_name, DestinationName=intention.destination_name)
+        )
+        if request.mutation:
+            raise RequestError("Mutation field is internal only and must not be set via RPC")
+        if request.op == ixn.UPSERT or (
+            request.op == ixn.DELETE and intention.destination_name and not intention.id
+        ):
+            await self._apply_by_name(request, ixn.completed(intention), call.authorizer)
+            return ""
+        return await self._apply_by_id(request, intention, call.authorizer)
+
+    async def _apply_by_name(
+        self, request: ixn.IntentionRequest, new: ixn.Intention, authorizer: Authorizer
+    ) -> None:
+        require(ixn.can_write(new, authorizer), "intention:write")
+        if new.id:
+            raise RequestError("ID must not be specified")
+        intentions = self._context.store.intentions
+        async with self._changing_by_name.slot():
+            old = intentions.source_between(new) or intentions.row_between(new)
+            if old and (old.source_name, old.destination_name) == (
+                new.source_name,
+                new.destination_name,
+            ):
+                op = ixn.UPDATE if request.op == ixn.UPSERT else ixn.DELETE
+                await self._apply_by_id(
+                    replace(request, op=op), replace(new, id=old.id), authorizer
+                )
+            elif request.op == ixn.UPSERT:
+                await self._apply_by_id(replace(request, op=ixn.CREATE), new, authorizer)
+
+    async def _apply_by_id(
+        self, request: ixn.IntentionRequest, intention: ixn.Intention, authorizer: Authorizer
+    ) -> str:
+        intentions = self._context.store.intentions
+        old = None
+        if request.op != ixn.CREATE:
+            old = (await run_steps(intentions.find(intention.id))).value
+        if (
+            intentions.is_migrated
+            or intention.permissions
+            or (old and intentions.source_between(old))
+        ):
+            async with self._changing_entry.slot():
+                return await self._apply_to_entry(request.op, intention, old, authorizer)
+        if request.op != ixn.CREATE and not authorizer.is_unrestricted():
+            await self._context.settled(MessageType.INTENTION, request)
+        match request.op:
+            case ixn.CREATE:
+                intention = self._created(intention, authorizer)
+            case ixn.UPDATE:
+                intention = self._updated(intention, authorizer)
+            case ixn.DELETE:
+                self._existing(intention.id, "delete", authorizer)
+            case other:
+                raise RequestError(f"Invalid Intention operation: {other}")
+        if request.op != ixn.DELETE:
+            _refuse_duplicate(intentions.source_between(intention))
+        await self._context.apply(MessageType.INTENTION, replace(request, intention=intention))
+        return intention.id
+
+    async def _apply_to_entry(
+        self, op: str, new: ixn.Intention, old: ixn.Intention | None, authorizer: Authorizer
+    ) -> str:
+        """Changes a source of an entry. A row between the same services is deleted, or it would return."""
+        intentions = self._context.store.intentions
+        new = old if op == ixn.DELETE and old else ixn.completed(new)
+        if old is None and op == ixn.DELETE:
+            raise RequestError(f"Cannot delete non-existent intention: '{new.id}'")
+        if not all(ixn.can_write(intention, authorizer) for intention in (new, old or new)):
+            raise MissingPermissionError("intention:write")
+        if op == ixn.CREATE:
+            _refuse_duplicate(intentions.source_between(new) or intentions.row_between(new))
+        elif op not in (ixn.UPDATE, ixn.DELETE):
+            raise RequestError(f"Invalid Intention operation: {op}")
+        elif old is None:
+            raise RequestError(f"Cannot modify non-existent intention: '{new.id}'")
+        elif old.sides != new.sides:
+            _refuse_other_destination(old, new)
+            has_own_id = old.id != source_id(old.source_name, old.destination_name)
+            if not (intentions.is_migrated and has_own_id):
+                raise RequestError(
+                    "the services of an intention in service-intentions cannot be changed: create another one"
+                )
+            _refuse_duplicate(intentions.source_between(new))
+        if op != ixn.DELETE:
+            new = self._with_legacy_id(new, old)
+            await change_source(self._context, old or new, new, authorizer)
+        if row := intentions.row_between(new):
+            deletion = ixn.IntentionRequest(op=ixn.DELETE, intention=row)
+            await self._context.settled(MessageType.INTENTION, deletion)
+            self._existing(row.id, "delete", authorizer)
+            await self._context.apply(MessageType.INTENTION, deletion)
+        source = intentions.source_between(new)
+        if op == ixn.DELETE and source and new.id == source.id:  # and not that of a hidden row
+            await change_source(self._context, new, None, authorizer)
+        return new.id or source_id(new.source_name, new.destination_name)
+
+    def _with_legacy_id(self, new: ixn.Intention, old: ixn.Intention | None) -> ixn.Intention:
+        """Returns the intention with the ID that its source stores, which may be "".
+
+        Consul's leader accepts writes by ID only while all sources of the entry have one.
+        """
+        intentions, now_ns = self._context.store.intentions, self._context.unix_ns()
+        if new.permissions or not intentions.is_migrated:
+            return replace(new, id="")
+        ixn.validate(new)
+        entry = intentions.entry(new.destination_name)
+        ids = {source.legacy_id for source in (entry and entry.sources) or ()}
+        if old is not None:
+            return replace(new.created(now_ns), id=old.id if old.id in ids else "")
+        if new.id:
+            raise RequestError("ID must be empty when creating a new intention")
+        # Consul's secondaries stop at a source that was deleted and created again with another ID.
+        stable = source_id(f"legacy/{new.source_name}", new.destination_name)
+        unused = str(uuid.uuid4()) if stable in ids else stable
+        return replace(new.created(now_ns), id="" if "" in ids else unused)
+
+    def _created(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
+        require(ixn.can_write(intention, authorizer), "intention:write")
+        if intention.id:
+            raise RequestError("ID must be empty when creating a new intention")
+        intention = ixn.completed(
+            replace(intention, id=str(uuid.uuid4())).created(self._context.unix_ns())
+        )
+        ixn.validate(intention)
+        return ixn.with_hash(intention)
+
+    def _updated(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
+        require(ixn.can_write(intention, authorizer), "intention:write")
+        old = self._existing(intention.id, "modify", authorizer)
+        intention.check_raw()
+        intention = ixn.completed(intention.updated(self._context.unix_ns()))
+        ixn.validate(intention)
+        _refuse_other_destination(old, intention)
+        return ixn.with_hash(intention)
+
+    def _existing(self, intention_id: str, verb: str, authorizer: Authorizer) -> ixn.Intention:
+        """Returns the intention. Raises unless it exists and the caller may write it as it is now."""
+        if problem := id_problem(intention_id, "failed intention lookup"):
+            raise RequestError(f"Intention lookup failed: {problem}")
+        existing = self._context.store.intentions.get(intention_id).value
+        if existing is None:
+            raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
+        require(ixn.can_write(existing, authorizer), "intention:write")
+        return existing
+
+    async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
+        exact = None if request.intention_id else request.exact
+        if not exact and (problem := id_problem(request.intention_id, "failed intention lookup")):
+            raise RequestError(problem)
+        intentions = self._context.store.intentions
+
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, intention, watch = yield from (
+                intentions.find_exact(exact) if exact else intentions.find(request.intention_id)
+            )
+            if intention is None:
+                raise RequestError(NOT_FOUND)
+            require(ixn.can_read(intention, call.authorizer), "intention:read")
+            return acl.result(index, {"intentions": [intention]}, watch)
+
+        return await self._scanner.scan("Get", request, call, query, ixn.IndexedIntentions)
+
+    async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
+        authorizer = call.authorizer
+        wanted = await load_filter(request.filter, ixn.Intention)
+
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, found, watch = yield from self._context.store.intentions.all()
+            shown = yield from acl.rows(
+                found.all, lambda intention: ixn.can_read(intention, authorizer)
+            )
+            fields: dict[str, object] = {"intentions": (yield from wanted.select(shown))}
+            # A server of Consul that forwards our secondary's request drops `stored_intentions` and adds
+            # `legacy`. Consul's own replication of rows sends neither, and would stop at this origin.
+            if request.legacy is not UNSET and self._context.store.intentions.is_migrated:
+                fields["data_origin"] = ixn.ORIGIN_ENTRIES
+            return acl.result(index, fields, watch)
+
+        def stored(acl: AclFilter) -> Steps[ScanResult]:
+            index, found, watch = self._context.store.intentions.stored()
+            origin = ixn.ORIGIN_ENTRIES if self._context.store.intentions.is_migrated else UNSET
+            rows = yield from acl.rows(found.rows, lambda row: ixn.can_read(row, authorizer))
+            if request.legacy:
+                return acl.result(index, {"intentions": (yield from wanted.select(rows))}, watch)
+            entries = yield from acl.rows(found.entries, lambda entry: entry.can_read(authorizer))
+            return acl.result(
+                index, {"intentions": rows, "entries": entries, "data_origin": origin}, watch
+            )
+
+        asked = stored if request.stored_intentions or request.legacy else query
+        return await self._scanner.scan("List", request, call, asked, ixn.IndexedIntentions)
+
+    async def match(
+        self, request: m.IntentionQueryRequest, call: Call
+    ) -> ixn.IndexedIntentionMatches:
+        match = request.match
+        if match is None or match.type not in {ixn.MATCH_SOURCE, ixn.MATCH_DESTINATION}:
+            raise RequestError("must specify a match type of source or destination")
+        # The agents of today's Consul leave the namespace empty.
+        entries = [
+            replace(row, namespace=row.namespace or "default") for row in match.entries or ()
+        ]
+        for entry in entries:
+            call.authorizer.require("intention:read", entry.name)
+
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, found, watch = yield from self._context.store.intentions.all()
+            matches, count = list[list[ixn.Intention] | None](), 0
+            for entry in entries:
+                if count > MATCHES_MAX:
+                    raise RequestError(
+                        f"the names match more than {MATCHES_MAX} intentions: ask for fewer at once"
+                    )
+                matching = found.matching(match.type, entry)
+                if request.exact is None:
+                    matching = list(map(_for_consul, matching))
+                    if match.type == ixn.MATCH_DESTINATION:
+                        # The proxy may have got the roots of a peer from a server of Consul.
+                        matching += self._context.store.intentions.peer_denials(entry.name)
+                matches.append(matching or None)
+                count += len(matches[-1] or ())
+                yield
+            fields: dict[str, object] = {"matches": matches}
+            rows = (row for rows in matches for row in rows or ())
+            if providers := (yield from providers_for(self._context.store, rows, call.authorizer)):
+                fields["jwt_providers"] = providers
+            metadata = self._context.store.metadata
+            stored = metadata.get(ROLES)
+            if (roles := stored.value) and roles.removals:
+                index = max(index, metadata.row(ROLES.key()).modify_index)
+                fields["removed_datacenters"] = tuple(
+                    sorted(roles.removed - {self._context.datacenter})
+                )
+            return acl.result(index, fields, watch.merged(stored.watch))
+
+        return await self._scanner.scan(
+            "Match", request, call, query, ixn.IndexedIntentionMatches, until_changed=True
+        )
+
+    async def check(
+        self, request: m.IntentionQueryRequest, call: Call
+    ) -> ixn.IntentionQueryCheckResponse:
+        """Answers whether a connection is allowed. The caller must be allowed to read the destination."""
+        query = request.check
+        if query is None:
+            raise RequestError("Check must be specified on args")
+        if query.source_type != ixn.SOURCE_CONSUL:
+            raise RequestError(f"unsupported SourceType: {go_quote(query.source_type)}")
+        to = query.destination_name
+        call.authorizer.require("service:read", to)
+        entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
+        found = (await run_steps(self._context.store.intentions.all())).value
+        for intention in found.matching(ixn.MATCH_DESTINATION, entry):
+            decision = ixn.decides(
+                intention, query.source_namespace or "default", query.source_name
+            )
+            if decision is not None:
+                return ixn.IntentionQueryCheckResponse(decision)
+        return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)
+
+
+def _for_consul(intention: ixn.Intention) -> ixn.Intention:
+    """Drops permissions that Consul's proxies would misread. The action `deny` remains."""
+    is_misread = intention.permissions and has_later_matchers(intention.permissions)
+    return replace(intention, permissions=UNSET) if is_misread else intention
+
+
+def _refuse_other_destination(old: ixn.Intention, new: ixn.Intention) -> None:
+    if old.destination_name != new.destination_name:
+        raise RequestError(
+            "Cannot modify Destination partition/namespace/name for an intention once it exists."
+        )
+
+
+def _refuse_duplicate(other: ixn.Intention | None) -> None:
+    if other is not None:
+        raise RequestError(f"duplicate intention found: {other.summary}")
+
+
+def intentions(context: ServerContext) -> Subsystem:
+    """All of `Intention`. The leader of a secondary copies the primary's intentions, and writes go there."""
+    endpoints, copying = Intentions(context), replicator(context)
+
+    def to_primary(request: ixn.IntentionRequest) -> ixn.IntentionRequest:
+        return replace(request, datacenter=write_datacenter(context) or request.datacenter)
+
+    return Subsystem(
+        [
+            Endpoint(methods.INTENTION_APPLY, Cost.WRITE, endpoints.apply, prepare=to_primary),
+            Endpoint(methods.INTENTION_GET, Cost.ROWS, endpoints.get, token_last=True),
+            Endpoint(methods.INTENTION_LIST, Cost.ROWS, endpoints.list),
+            Endpoint(methods.INTENTION_MATCH, Cost.ROWS, endpoints.match),
+            Endpoint(methods.INTENTION_CHECK, Cost.ROWS, endpoints.check),
+        ],
+        secondary_routines={"intention-replication": copying.run} if copying is not None else {},
+        replicators={"intentions": copying} if copying is not None else {},
+    )

@@ -1,0 +1,256 @@
+"""Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
+
+The loop is `server.replication.replicator`'s. Rows and `service-intentions` entries come in one response,
+so that an intention that changes its form is never missing (ADR 14).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from msgspec import UNSET, Raw
+
+from proconsul.domain.base import encode
+from proconsul.domain.kv.txn import TxnOp, TxnRequest
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import (
+    as_entries,
+    as_rows,
+    denying_all,
+    without_conditions,
+)
+from proconsul.domain.mesh.intentions.mutation import written_over
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.config_entries.intentions import commit_entry
+from proconsul.mesh.config_entries.replication import difference
+from proconsul.mesh.intentions.migration import migrate
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
+from proconsul.server.acl.replication import batches
+from proconsul.server.replication.replicator import (
+    CANNOT_APPLY,
+    CANNOT_STORE,
+    NAMES_PER_LINE,
+    IncompleteCopyError,
+    RateLimits,
+    Replicator,
+    RoundProgress,
+)
+from proconsul.state.errors import StateError
+from proconsul.state.intentions import Stored
+from proconsul.state.txn import TxnOutcome
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+_Refused = list[tuple[c.ConfigEntry, StateError]]
+
+_ENTRIES_PER_APPLY = 64
+RETRY_NS = 5 * 10**9
+DEPENDENCIES_S = 1.0
+"""How long an entry waits for its protocol or JWT provider, while its former version stays in effect."""
+
+RATE_LIMITS = RateLimits(rounds_per_s=30.0, applies_per_s=30.0)
+"""A change should reach the proxies in 100 ms. At the usual rate, it could wait that long for its round."""
+
+
+def write_datacenter(context: ServerContext) -> str:
+    """Returns the primary if this datacenter copies its intentions; "" if they are written here."""
+    identity = context.config.identity
+    if context.config.connect_enabled and not identity.is_primary:
+        return identity.primary_datacenter
+    return ""
+
+
+def replicator(context: ServerContext) -> Replicator | None:
+    """Returns the loop for the leader of a secondary datacenter; None if intentions are not copied."""
+    if not context.config.connect_enabled:
+        return None
+    replica = IntentionReplica(context)
+    return Replicator(
+        "intention",
+        replica,
+        context.primary.source("intention"),
+        context.metrics,
+        time.time,
+        RATE_LIMITS,
+    )
+
+
+class Remote(NamedTuple):
+    """The intentions of the primary."""
+
+    rows: list[Intention]
+    entries: list[c.ServiceIntentionsConfigEntry]
+    is_migrated: bool = False
+    problems: Sequence[str] = ()
+    """The entries that were replaced by denials, because they have fields that we do not know."""
+
+
+class IntentionReplica:
+    """Copies intentions in transactions of a limited size."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._wait_ns = 0
+        """The limit of the blocking query, which is short while entries wait for others. 0 is the default."""
+
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Remote]:
+        """`Intention.List` of the primary. Consul 1.9 and later have their entries in a second response."""
+        read = self._context.primary.read
+        listed = await read(
+            methods.INTENTION_LIST,
+            DCSpecificRequest(
+                token=token,
+                min_query_index=min_index,
+                max_query_time_ns=self._wait_ns,
+                stored_intentions=True,
+            ),
+        )
+        is_migrated = listed.data_origin == ixn.ORIGIN_ENTRIES
+        if listed.entries is not UNSET:
+            return listed.index, Remote(listed.intentions or [], listed.entries, is_migrated)
+        if not is_migrated:
+            return listed.index, Remote(as_rows(listed.intentions or [], []), [])
+        request = DCSpecificRequest(token=token, kinds=[c.SERVICE_INTENTIONS])
+        response = await read(methods.CONFIG_ENTRY_LIST_ALL, request)
+        unclear = {entry.name: f"{entry.name}: {entry.reason}" for entry in response.opaque}
+        entries = [
+            denying_all(entry) if entry.name in unclear else entry
+            for entry in response.entries
+            if isinstance(entry, c.ServiceIntentionsConfigEntry)
+        ]
+        return listed.index, Remote([], entries, True, tuple(unclear.values()))
+
+    async def commit(self, rows: Remote, _last_index: int, progress: RoundProgress) -> None:
+        """Writes entries, then rows, and deletes entries last, in the forms that all our servers read."""
+        context, wanted = self._context, Stored(rows.rows, rows.entries)
+        if unstorable := [row for row in wanted.rows if not row.id]:
+            # Copying only the others could allow a call that one of these denies.
+            raise ProconsulError(
+                f"{CANNOT_STORE} {len(unstorable)} of the intentions, such as {_name(unstorable[0])!r}, so "
+                "none are copied: they have no ID"
+            )
+        if rows.is_migrated or (
+            context.has_consul_servers() and context.store.tables.intention_entries()
+        ):
+            await migrate(context)
+        if was_migrated := context.store.intentions.is_migrated:
+            wanted = Stored([], list(as_entries(*wanted)))
+        elif wanted.entries and context.has_consul_servers():
+            wanted = Stored(as_rows(*wanted), [])
+        local = context.store.intentions.stored().value
+        gone, changed = difference(local.entries, map(self._over_local, wanted.entries))
+        refused = await self._commit_entries(c.UPSERT, changed, progress)
+        await self._commit_rows(local.rows, wanted.rows, progress)
+        problems = [*rows.problems, *await self._commit_refused(refused, progress)]
+        await self._commit_entries(c.DELETE, gone, progress)
+        progress.begin(len(problems))
+        self._wait_ns = RETRY_NS if len(problems) > len(rows.problems) else 0
+        if (
+            context.store.intentions.is_migrated != was_migrated
+        ):  # a server of Consul joined meanwhile
+            await self.commit(rows, 0, progress)
+        elif problems:
+            raise IncompleteCopyError(
+                f"{CANNOT_APPLY} {len(problems)} of the service-intentions, whose conditional sources are "
+                f"denied here: {'; '.join(problems[:NAMES_PER_LINE])}"
+            )
+
+    def _over_local(self, entry: c.ServiceIntentionsConfigEntry) -> c.ServiceIntentionsConfigEntry:
+        """A source that was created again loses its ID here. Deleting it first could allow a denied call."""
+        stored = self._context.store.intentions.entry(entry.name)
+        return written_over(entry, stored)[0] if stored else entry
+
+    async def _commit_refused(self, refused: _Refused, progress: RoundProgress) -> list[str]:
+        """Waits for the loop that copies protocols and JWT providers. Then denies what still needs them."""
+        entries, clock = self._context.store.config_entries, asyncio.get_running_loop().time
+        deadline = clock() + DEPENDENCIES_S
+        while refused and clock() < deadline:
+            watch = entries.get(c.SERVICE_DEFAULTS, "").watch
+            if refused := await self._commit_entries(c.UPSERT, [e for e, _ in refused], progress):
+                await next_change((watch,), deadline - clock())
+        denying = [
+            without_conditions(cast("c.ServiceIntentionsConfigEntry", e)) for e, _ in refused
+        ]
+        _, changed = difference(self._context.store.tables.intention_entries(), denying)
+        for entry, error in await self._commit_entries(c.UPSERT, changed, progress):
+            raise StateError(f"{CANNOT_STORE} the service-intentions {entry.name}: {error}")
+        return [f"{entry.name}: {error}" for entry, error in refused]
+
+    async def _commit_entries(
+        self, op: str, entries: Sequence[c.ConfigEntry], progress: RoundProgress
+    ) -> _Refused:
+        context = self._context
+        refused: _Refused = []
+
+        async def apply(batch: Sequence[c.ConfigEntry]) -> None:
+            for entry in batch:
+                if op == c.DELETE:  # without fields that some server could not store
+                    empty = make(entry.kind, entry.name).normalize()
+                    await commit_entry(context, ConfigEntryRequest(op, context.datacenter, empty))
+                    progress.log_deleted([f"{entry.kind}/{entry.name}"])
+                    continue
+                try:
+                    await commit_entry(context, ConfigEntryRequest(op, context.datacenter, entry))
+                except StateError as error:
+                    refused.append((entry, error))
+
+        progress.begin(len(entries))
+        for start in range(0, len(entries), _ENTRIES_PER_APPLY):
+            batch = entries[start : start + _ENTRIES_PER_APPLY]
+            await progress.apply(partial(apply, batch), len(batch))
+        return refused
+
+    async def _commit_rows(
+        self, local: Sequence[Intention], rows: Sequence[Intention], progress: RoundProgress
+    ) -> None:
+        """Deletes intentions first, then writes those whose hashes differ.
+
+        If another intention now has the services of a local one, the local one is deleted first, and written
+        again later. Otherwise, two intentions could not exchange their services.
+        """
+        gone, changed = _changed_rows(local, rows)
+        progress.begin(len(gone) + len(changed))
+        ops = [(ixn.DELETE, intention) for intention in gone]
+        ops += [(ixn.UPDATE, intention) for intention in changed]
+        for batch in batches(ops, lambda op: len(encode(op[1]))):
+            await progress.apply(partial(self._apply, batch), len(batch))
+            progress.log_deleted([_name(row) for op, row in batch if op == ixn.DELETE])
+
+    async def _apply(self, batch: Sequence[tuple[str, Intention]]) -> None:
+        ops = [
+            TxnOp(intention=Raw(encode(ixn.IntentionRequest(op=op, intention=intention))))
+            for op, intention in batch
+        ]
+        response = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
+        if isinstance(response, TxnOutcome) and response.errors:
+            raise ProconsulError("; ".join(error.what for error in response.errors))
+
+
+def _name(row: Intention) -> str:
+    return f"{row.source_name} => {row.destination_name} ({row.action or 'permissions'})"
+
+
+def _changed_rows(
+    local: Sequence[Intention], remote: Sequence[Intention]
+) -> tuple[list[Intention], list[Intention]]:
+    """Returns the rows to delete and to write."""
+    theirs, ids = {row.sides: row.id for row in remote}, {row.id for row in remote}
+    kept = {
+        row.id: row.hash
+        for row in local
+        if row.id in ids and theirs.get(row.sides, row.id) == row.id
+    }
+    gone = [row for row in local if row.id not in kept]
+    return gone, [row for row in remote if kept.get(row.id) != row.hash]

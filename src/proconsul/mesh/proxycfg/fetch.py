@@ -1,0 +1,353 @@
+"""The queries of proxies. Each function waits for a change, and returns the new result.
+
+Results are reduced to what Envoy needs, so that a new output of a health check wakes no proxy. The watches
+are those of the reference's agent/proxycfg/state.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.acl.requests import ACLTokenGetRequest
+from proconsul.domain.acl.types import ID_SECRET
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.errors import QUERY_NOT_FOUND
+from proconsul.domain.mesh import requests as mesh_requests
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
+from proconsul.domain.mesh.config_entries.upstream_config import as_config
+from proconsul.domain.mesh.discovery_chain.compile import with_stable_hash
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.mesh.gateways import GatewayService
+from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION
+from proconsul.domain.mesh.rules import (
+    gateway_mode_of,
+    is_terminating,
+    proxy_filter,
+    without_ignored_checks,
+)
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
+from proconsul.domain.queries.types import PreparedQueryExecuteRequest
+from proconsul.mesh.ca.leaf_request import LeafRequest
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.mesh_gateway import LocalServer, RemoteDatacenter
+from proconsul.mesh.envoy.names import is_valid_sni
+from proconsul.mesh.envoy.rbac import ServiceAccess, access_of
+from proconsul.mesh.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.tls import Leaf, Trust
+from proconsul.mesh.proxycfg.patterns import usable_chain
+from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
+from proconsul.rpc import methods
+from proconsul.runtime.workers import compute
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
+
+POLL_S = 2.0
+"""Prepared queries cannot block."""
+PROVIDERS_WAIT_NS = 10_000_000_000
+"""How long a changed `jwt-provider` may take to arrive from servers of Consul."""
+UNKNOWN_KIND_S = 60.0
+"""How often servers of Consul 1.8 are asked for a later kind of entry, since they may be replaced."""
+
+
+class Instances(Struct, frozen=True):
+    """The instances of a service in one datacenter."""
+
+    service: str
+    datacenter: str
+    endpoints: tuple[ClusterEndpoint, ...] = ()
+    terminating: frozenset[ClusterEndpoint] = frozenset()
+    """The `endpoints` that are terminating gateways."""
+    virtual: frozenset[str] = frozenset()
+    """The addresses that sidecars have with the tag `virtual`, such as a cluster IP of Kubernetes."""
+    dialed_directly: frozenset[str] = frozenset()
+    """The hosts of the sidecars that transparent proxies may dial one by one."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if an instance gets calls."""
+        return any(endpoint.healthy for endpoint in self.endpoints)
+
+
+async def trust(query: ProxyQuery) -> Trust | None:
+    """Returns the roots of the mesh, or None while this datacenter has none."""
+    response = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
+    roots = sorted(f"{root.root_cert.strip()}\n" for root in response.roots or ())
+    clusters = {root.external_trust_domain.partition(".")[0] for root in response.roots or ()}
+    others = tuple(
+        sorted({f"{name}.consul" for name in clusters if name} - {response.trust_domain})
+    )
+    return Trust(response.trust_domain, "".join(roots), others) if response.trust_domain else None
+
+
+async def leaf(query: ProxyQuery, service: str, dns_names: tuple[str, ...]) -> Leaf:
+    """Returns the certificate of a service."""
+    request = LeafRequest(query.datacenter, service, dns_names=dns_names, token=query.token)
+    issued = (await query.leaves.get(request, query.index)).cert
+    query.index = max(issued.modify_index, 1)
+    return Leaf(service, issued.cert_pem, issued.private_key_pem)
+
+
+async def access(query: ProxyQuery, service: str, default_allows: bool) -> ServiceAccess:
+    """Returns who may call a service.
+
+    Changes come from the leader: a follower hears of them later, and never while it is cut off.
+    """
+    entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
+    match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
+    request = mesh_requests.IntentionQueryRequest(match=match)
+    response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
+    if not response.matches:
+        raise ProconsulError("the response has no list of intentions")
+    intentions, providers = response.matches[0] or (), response.jwt_providers or ()
+    named = {name for row in intentions for name in provider_names(row.jwt, row.permissions or ())}
+    query.wait_ns = WAIT_NS
+    if (
+        named and not providers
+    ):  # Consul's servers do not send them along, or wake this query for them
+        query.wait_ns = PROVIDERS_WAIT_NS
+        listing = mesh_requests.ConfigEntryQuery(kind=kinds.JWT_PROVIDER, allow_stale=True)
+        providers = [
+            row
+            for row in (await query.call(methods.CONFIG_ENTRY_LIST, listing)).entries
+            if isinstance(row, kinds.JWTProviderConfigEntry) and row.name in named
+        ]
+    allowed = access_of(intentions, default_allows=default_allows, providers=providers)
+    return replace(allowed, removed_datacenters=response.removed_datacenters or ())
+
+
+async def protocol(query: ProxyQuery, service: str) -> str:
+    """Returns the protocol that config entries give a service."""
+    request = mesh_requests.ServiceConfigRequest(name=service)
+    response = await query.next(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+    return Settings(response.proxy_config).text("protocol").lower() or "tcp"
+
+
+async def chain(
+    query: ProxyQuery,
+    service: str,
+    overrides: mesh_requests.DiscoveryChainRequest,
+    shares_routes: bool,
+) -> CompiledDiscoveryChain:
+    """Returns the discovery chain of a service."""
+    response = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
+    if response.chain is None:
+        raise ProconsulError("the response has no discovery chain")
+    found = with_stable_hash(response.chain, overrides, query.datacenter)
+    if not (found.nodes or {})[found.start_node].routes:
+        return found
+    return await compute(partial(usable_chain, found, shares_routes=shares_routes))
+
+
+async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:
+    """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
+    request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
+    return gateway_mode_of((await query.next(methods.CONFIG_ENTRY_GET, request)).entry)
+
+
+async def upstream_limits(query: ProxyQuery, service: str) -> dict[str, int]:
+    """Returns `UpstreamConfig.Defaults.Limits` of a `service-defaults` entry."""
+    query.make_optional()
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_DEFAULTS, name=service)
+    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    central = entry.upstream_config if isinstance(entry, kinds.ServiceConfigEntry) else None
+    limits = central and central.defaults and central.defaults.limits
+    return as_config(limits) if limits else {}
+
+
+async def mesh(query: ProxyQuery) -> kinds.MeshConfigEntry:
+    """Returns the entry `mesh`, or an empty one."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.MESH, name=kinds.MESH)
+    try:
+        entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    except ProconsulError as error:
+        if "invalid config entry kind" not in str(error):
+            raise
+        await asyncio.sleep(0 if query.value is None else UNKNOWN_KIND_S)
+        entry = query.value
+    return entry if isinstance(entry, kinds.MeshConfigEntry) else kinds.MeshConfigEntry()
+
+
+async def destinations(query: ProxyQuery) -> dict[str, DestinationConfig]:
+    """Returns the `Destination` of each service that has one, by the exact name, which ACLs protect."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_DEFAULTS)
+    response = await query.next(methods.CONFIG_ENTRY_LIST, request)
+    return {
+        entry.name: entry.destination
+        for entry in response.entries
+        if isinstance(entry, kinds.ServiceConfigEntry) and entry.destination
+    }
+
+
+async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigEntry]:
+    """Returns all resolvers, by the name of their service in lower case."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_RESOLVER)
+    response = await query.next(methods.CONFIG_ENTRY_LIST, request)
+    return {
+        go_lower(entry.name): entry
+        for entry in response.entries
+        if isinstance(entry, kinds.ServiceResolverConfigEntry)
+    }
+
+
+async def ingress_entry(query: ProxyQuery, gateway: str) -> kinds.IngressGatewayConfigEntry:
+    """Returns the config entry of an ingress gateway, or an empty one."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.INGRESS_GATEWAY, name=gateway)
+    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    return (
+        entry
+        if isinstance(entry, kinds.IngressGatewayConfigEntry)
+        else kinds.IngressGatewayConfigEntry()
+    )
+
+
+async def link_settings(query: ProxyQuery, gateway: str) -> dict[str, kinds.LinkedService]:
+    """Returns the services in the entry of a terminating gateway, by their names in lower case."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.TERMINATING_GATEWAY, name=gateway)
+    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    services = entry.services if isinstance(entry, kinds.TerminatingGatewayConfigEntry) else None
+    return {go_lower(service.name): service for service in services or ()}
+
+
+async def linked_services(query: ProxyQuery, gateway: str, kind: str) -> list[GatewayService]:
+    """Returns the services behind an ingress or terminating gateway.
+
+    With `*`, anybody's registration adds a name. One that is not a server name is left out: the gateway
+    would wait for its certificate for ever, or Envoy would reject the routes of all services.
+    """
+    response = await query.next(
+        methods.CATALOG_GATEWAY_SERVICES, ServiceSpecificRequest(service_name=gateway)
+    )
+    links = (link for link in response.services or () if link.gateway_kind == kind)
+    return [link for link in links if _is_usable(link)]
+
+
+def _is_usable(link: GatewayService) -> bool:
+    name = link.service.name
+    is_chosen = not link.from_wildcard and name != kinds.WILDCARD
+    return is_valid_sni(name) or (is_chosen and link.gateway_kind == catalog.INGRESS_GATEWAY)
+
+
+async def instances(
+    query: ProxyQuery,
+    service: str,
+    datacenter: str,
+    subset: kinds.ServiceResolverSubset,
+    connect: bool,
+) -> Instances | None:
+    """Returns the instances of a subset. With `connect`, they are the proxies that accept calls for it.
+
+    Returns None if another datacenter hides the service, as it may from a local token. Calls through
+    gateways work all the same.
+    """
+    if subset.filter:
+        query.make_optional()  # the servers may refuse it for ever
+    request = ServiceSpecificRequest(
+        datacenter=datacenter,
+        service_name=service,
+        connect=connect,
+        filter=proxy_filter(subset) if connect else subset.filter,
+    )
+    response = await query.next(methods.HEALTH_SERVICE_NODES, request)
+    nodes = response.nodes or ()
+    if (
+        not nodes
+        and datacenter != query.datacenter
+        and (not response.index or await _has_local_token(query))
+    ):
+        return None
+    return _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
+
+
+async def _has_local_token(query: ProxyQuery) -> bool:
+    """Other datacenters filter their responses to such a token by the anonymous policy."""
+    if not query.token:
+        return False
+    request = ACLTokenGetRequest(token_id=query.token, token_id_type=ID_SECRET, allow_stale=True)
+    try:
+        token = (await query.call(methods.ACL_TOKEN_READ, request)).token
+    except (
+        ProconsulError
+    ):  # ACLs are off, or only the primary has the token. Failover must not wait for it
+        return False
+    return token is not None and token.local
+
+
+async def prepared_query(query: ProxyQuery, name: str, datacenter: str) -> Instances:
+    """Returns the result of a prepared query. One that does not exist has no instances."""
+    query.make_optional()
+    await asyncio.sleep(0 if query.value is None else POLL_S)
+    request = PreparedQueryExecuteRequest(
+        datacenter=datacenter, query_id_or_name=name, connect=True, allow_stale=True
+    )
+    try:
+        response = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
+    except ProconsulError as error:
+        if QUERY_NOT_FOUND in str(error):
+            return Instances(name, datacenter)
+        raise
+    nodes = without_ignored_checks(response.nodes or ())
+    return _instances(query, response.service, response.datacenter, nodes)
+
+
+def _instances(
+    query: ProxyQuery,
+    service: str,
+    datacenter: str,
+    nodes: Sequence[catalog.CheckServiceNode],
+    *,
+    only_passing: bool = False,
+) -> Instances:
+    wan = datacenter != query.datacenter
+    endpoints = endpoints_of(nodes, wan=wan, only_passing=only_passing)
+    terminating = frozenset(
+        endpoint_of(node, wan=wan, only_passing=only_passing)
+        for node in nodes
+        if is_terminating(node)
+    )
+    tagged = (node.service.tagged_addresses or {} for node in nodes if not is_terminating(node))
+    virtual = frozenset(tags["virtual"].address for tags in tagged if "virtual" in tags)
+    direct = frozenset(
+        node.best_address(wan=wan)[0]
+        for node in nodes
+        if (settings := node.service.proxy.transparent_proxy) and settings.dialed_directly
+    )
+    return Instances(service, datacenter, endpoints, terminating, virtual, direct)
+
+
+async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndpoint, ...]:
+    """Returns the mesh gateways of a datacenter, from its own catalog."""
+    request = ServiceDumpRequest(
+        datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
+    )
+    nodes = (await query.next(methods.INTERNAL_SERVICE_DUMP, request)).nodes or ()
+    return endpoints_of(nodes, wan=datacenter != query.datacenter)
+
+
+async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
+    """Returns the mesh gateways of other datacenters from our own servers, which also know dead ones."""
+    response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
+    found = {}
+    for name, nodes in sorted((response.datacenter_nodes or {}).items()):
+        if name != query.datacenter:
+            exposing = [node for node in nodes or () if exposes_servers(node.service)]
+            gateways = endpoints_of(nodes or (), wan=True)
+            for_servers = endpoints_of(exposing, wan=True)
+            found[name] = RemoteDatacenter(name, gateways, for_servers)
+    return found
+
+
+async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:
+    """Returns the servers of our datacenter."""
+    request = ServiceSpecificRequest(service_name=catalog.CONSUL_SERVICE)
+    nodes = (await query.next(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
+    return tuple(
+        sorted(LocalServer(node.node.node, endpoint_of(node, wan=False)) for node in nodes)
+    )

@@ -1,0 +1,135 @@
+"""The results from which the configuration of one proxy is computed.
+
+The first configuration waits for all queries, because Envoy may have everything from before a restart of the
+agent, and would take less for a removal. After that, a query delays only the `SnapshotSection` that needs it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, TypeVar, TypeVarTuple
+
+from proconsul.mesh.proxycfg.queries import ProxyQueries, ProxyQuery, QueryKey
+from proconsul.util.steps import Steps
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+
+@dataclass(slots=True)
+class SnapshotSection:
+    """A part of a snapshot without which the rest works, such as one upstream."""
+
+    value: Any = None
+
+
+class ProxyInputs:
+    """The queries that one computation needs.
+
+    The computation asks for a result by `get`, which starts the query. It is run again whenever `changed`
+    is set. Queries that it does not ask for any more are stopped.
+    """
+
+    def __init__(self, queries: ProxyQueries) -> None:
+        self.envoy_domain = ""
+        """The trust domain in the names of the connected Envoy's clusters. It is empty for a new Envoy."""
+        self._queries, self._token = queries, ""
+        self._listening: dict[QueryKey, ProxyQuery] = {}
+        self._used: set[QueryKey] = set()
+        """The part of `_listening` that the present run has asked for."""
+        self._is_complete = False
+        self._sections: dict[str, Any] = {}
+        self._served: dict[str, Any] | None = None
+        """The sections of the last run that had a result; None before the first."""
+        self.problems: list[str] = []
+        """What the last run has left out, and why."""
+        self.is_token_unknown = False
+        """True if a query of the last run failed because its token does not exist."""
+        self.changed = asyncio.Event()
+
+    def naming_domain(self, current: str) -> str:
+        """Returns the trust domain for the names of clusters: the first one that this Envoy has seen.
+
+        Renaming a cluster would change the listeners that lead to it, which closes their connections.
+        """
+        self.envoy_domain = self.envoy_domain or current
+        return self.envoy_domain
+
+    def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
+        """Runs a computation that uses `get`. Returns None if it missed a result that is still to come."""
+        self._token, self._used, self._is_complete = token, set(), True
+        self.is_token_unknown, self._sections, self.problems = False, {}, []
+        result = yield from computation
+        if not self._is_complete:
+            return None
+        if result is not None:
+            self._served = self._sections
+        for key in self._listening.keys() - self._used:
+            self._queries.leave(key, self.changed)
+            del self._listening[key]
+        return result
+
+    def get(
+        self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
+    ) -> T | None:
+        """Returns the newest result, or None if there is none. The arguments must be hashable."""
+        key = QueryKey(fetch, arguments, self._token)
+        self._used.add(key)
+        if (query := self._listening.get(key)) is None:
+            query = self._listening[key] = self._queries.listen(key, self.changed)
+        self._is_complete &= query.is_settled
+        self.is_token_unknown |= query.is_token_unknown
+        value: T | None = query.value
+        return value
+
+    @contextmanager
+    def section(self, name: str) -> Iterator[SnapshotSection]:
+        """Isolates a block that sets the section's value. `name` must be unique in the proxy.
+
+        While a query of the block is pending, the section has its previous value, or None if it is new. If
+        the block raises ValueError, the value is None.
+        """
+        section, was_complete, self._is_complete = SnapshotSection(), self._is_complete, True
+        try:
+            yield section
+        except ValueError as error:
+            section.value = None
+            self.leave_out(name, error)
+        if not self._is_complete and self._served is not None:
+            section.value, self._is_complete = self._served.get(name), True
+        self._sections[name] = section.value
+        self._is_complete &= was_complete
+
+    def get_section(
+        self,
+        name: str,
+        fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]],
+        *arguments: *Arguments,
+    ) -> T | None:
+        """Returns the value of a section that consists of a single query."""
+        with self.section(name) as section:
+            section.value = self.get(fetch, *arguments)
+        value: T | None = section.value
+        return value
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if a query of the current section has neither a result nor a lasting error yet."""
+        return not self._is_complete
+
+    @property
+    def has_revoked_results(self) -> bool:
+        """True if the token may no longer read one of the results."""
+        return any(query.is_revoked for query in self._listening.values())
+
+    def leave_out(self, name: str, reason: object) -> None:
+        """Notes for the log why something is missing."""
+        self.problems.append(f"{name} is left out: {reason}")
+
+    def close(self) -> None:
+        """Stops all queries that no other proxy needs."""
+        while self._listening:
+            self._queries.leave(self._listening.popitem()[0], self.changed)

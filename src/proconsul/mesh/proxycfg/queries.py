@@ -1,0 +1,208 @@
+"""Keeps the inputs of all proxies up to date.
+
+Proxies that fetch the same data with the same token share one query. If the servers fail, the last result
+stays in use, since proxies must survive their servers. `fetch` has the requests themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Hashable
+from contextvars import Context
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain import errors
+from proconsul.mesh.ca.leaf import NO_CA, LeafManager
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.errors import TransportError
+from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
+from proconsul.runtime.clients import BUSY
+from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.scope import TaskScope
+from proconsul.util.defaults import QUERY_RETRY_S
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.proxycfg")
+
+WAIT_NS = 600_000_000_000
+RETRY_S_MIN, RETRY_S_MAX = 0.1, QUERY_RETRY_S
+FAILURES_MAX = 3
+"""A warning is logged after this many failures in a row."""
+OPTIONAL_TIMEOUT_S = 1.0
+"""How long a proxy waits for a first result that it can do without."""
+REFUSALS_MAX = 6
+"""Proxies go on without a query that has failed this often in a row (3 s) although the servers work."""
+_OUTAGES = (
+    errors.NO_LEADER,
+    errors.NO_SERVERS,
+    errors.OUTCOME_UNKNOWN,
+    errors.RPC_RATE_EXCEEDED,
+    errors.RETRY_ELSEWHERE,
+    errors.RETRY_LATER,
+    errors.ACL_NOT_FOUND,
+    BUSY,
+    NO_CA,
+    errors.RATE_LIMITED,
+    "internal error: CA ",  # the leader has not set up its CA yet
+    "not initialized",
+)
+"""These errors say nothing about the query itself, since all others of its kind get them, too."""
+
+
+class QueryKey(Struct, frozen=True, cache_hash=True):
+    """`fetch(query, *arguments)` waits for a new result and returns it."""
+
+    fetch: Callable[..., Awaitable[Any]]
+    arguments: tuple[Hashable, ...]
+    token: str
+
+
+class ProxyQueries:
+    """The running queries of an agent. Each lives as long as somebody listens to it."""
+
+    def __init__(
+        self,
+        datacenter: str,
+        caller: RpcCaller,
+        leaves: LeafManager,
+        scope: TaskScope,
+    ) -> None:
+        self.datacenter, self.caller, self.leaves = (datacenter, caller, leaves)
+        self.scope = scope
+        self._running: dict[QueryKey, tuple[ProxyQuery, asyncio.Task[None]]] = {}
+
+    def listen(self, key: QueryKey, changed: asyncio.Event) -> ProxyQuery:
+        """Returns the query, which sets `changed` from now on. Starts it if necessary."""
+        if key not in self._running:
+            query = ProxyQuery(self, key.token)
+            # In a context of its own, because it belongs to no client and has no budget of time.
+            name = f"watch {key.fetch.__name__}"
+            task = Context().run(self.scope.supervise, name, lambda: throttle(query.run(key)))
+            self._running[key] = (query, task)
+        query = self._running[key][0]
+        query.listeners.add(changed)
+        return query
+
+    def leave(self, key: QueryKey, changed: asyncio.Event) -> None:
+        """Reverts `listen`."""
+        query, task = self._running[key]
+        query.listeners.discard(changed)
+        if not query.listeners:
+            task.cancel()
+            del self._running[key]
+
+
+class ProxyQuery:
+    """One blocking query, which is repeated."""
+
+    def __init__(self, queries: ProxyQueries, token: str) -> None:
+        self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
+        self._caller, self._tests_token = queries.caller, True
+        self._failures = self._refusals = 0
+        self.listeners: set[asyncio.Event] = set()
+        self.value: Any = None
+        """The newest result; None before the first."""
+        self.index = 0
+        """The index of the newest result; 0 if the next request must not block."""
+        self.wait_ns = WAIT_NS
+        """How long the next request may block."""
+        self.is_settled = False
+        """True once proxies should not wait for the first result any more."""
+        self.is_token_unknown = False
+        """True if the last request failed because its token does not exist."""
+        self.is_revoked = False
+        """True if the servers have refused the token since they sent `value`."""
+
+    async def run(self, key: QueryKey) -> None:
+        """Fetches until it is cancelled."""
+        delay_s, self.index = RETRY_S_MIN, 0
+        while True:
+            try:
+                value = await key.fetch(self, *key.arguments)
+            except Exception as error:
+                self._note_failure(key, error)
+                if not isinstance(error, ProconsulError | TimeoutError):
+                    raise  # the supervisor logs it, and starts the query again
+                await asyncio.sleep(delay_s)
+                delay_s = min(delay_s * 2, RETRY_S_MAX)
+                continue
+            self._failures = self._refusals = 0
+            delay_s, self.is_token_unknown, self.is_revoked = RETRY_S_MIN, False, False
+            if value != self.value:
+                self.value = value
+                self._announce()
+
+    async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+        """Returns the result to a read with the proxy's token. Raises the errors of the call."""
+        datacenter = getattr(request, "datacenter", "") or self.datacenter
+        # Other datacenters never know a local token, and a prepared query may have a token of its own.
+        self._tests_token = (
+            datacenter == self.datacenter and method is not methods.PREPARED_QUERY_EXECUTE
+        )
+        return await self._caller(method, replace(request, datacenter=datacenter, token=self.token))
+
+    async def next(
+        self, method: Method[QueryT, ResultT], request: QueryT, *, allow_stale: bool = True
+    ) -> ResultT:
+        """Does the same as `call`, but first waits for a change since the last time."""
+        if getattr(request, "datacenter", "") not in ("", self.datacenter):
+            self.make_optional()
+        blocking = replace(
+            request,
+            min_query_index=self.index,
+            max_query_time_ns=self.wait_ns,
+            allow_stale=allow_stale,
+        )
+        response = await self.call(method, blocking)
+        if not response.index:  # servers return 0 immediately if the token may not see a service
+            await asyncio.sleep(RETRY_S_MAX if self.index else 0)
+        self.index = max(response.index, 1)
+        return response
+
+    def make_optional(self) -> None:
+        """Lets proxies go on if the first result does not come soon."""
+        if not self.is_settled:
+            asyncio.get_running_loop().call_later(OPTIONAL_TIMEOUT_S, self._settle)
+
+    def _note_failure(self, key: QueryKey, error: Exception) -> None:
+        self._failures, self.index = self._failures + 1, 0
+        self._refusals = 0 if _is_outage(error) else self._refusals + 1
+        is_denied = errors.is_permission_denied(error)
+        log.log(
+            logging.WARNING if self._failures == FAILURES_MAX else logging.DEBUG,
+            "a query for proxies fails, and is repeated: query=%s about=%s error=%s%s",
+            key.fetch.__name__,
+            ",".join(argument for argument in key.arguments if isinstance(argument, str)),
+            error,
+            " (register the proxy with a token that allows this)" if is_denied else "",
+        )
+        # A refusal lasts until somebody acts, and waiting for that would keep new intentions from Envoy.
+        if self._refusals >= (FAILURES_MAX if is_denied else REFUSALS_MAX):
+            self._settle()
+        self.is_token_unknown = errors.ACL_NOT_FOUND in str(error) and self._tests_token
+        self.is_revoked |= self.value is not None and (is_denied or self.is_token_unknown)
+        if self.is_token_unknown:
+            self._wake()
+
+    def _settle(self) -> None:
+        if not self.is_settled:
+            self._announce()
+
+    def _announce(self) -> None:
+        self.is_settled = True
+        self._wake()
+
+    def _wake(self) -> None:
+        for changed in self.listeners:
+            changed.set()
+
+
+def _is_outage(error: Exception) -> bool:
+    return isinstance(error, TransportError | TimeoutError) or any(
+        message in str(error) for message in _OUTAGES
+    )

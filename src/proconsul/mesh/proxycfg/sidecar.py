@@ -1,0 +1,90 @@
+"""Collects the snapshot of a sidecar from its registration and from the servers."""
+
+from __future__ import annotations
+
+from proconsul.domain.catalog.types import TRANSPARENT, NodeService, Upstream
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.rbac import access_of
+from proconsul.mesh.envoy.registrations import ANY_ADDRESS
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.sidecar import PUBLIC_LISTENER, SidecarSnapshot
+from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY
+from proconsul.mesh.proxycfg.transparent import collect_transparent
+from proconsul.mesh.proxycfg.upstreams import Upstreams
+from proconsul.util.address import is_ip
+from proconsul.util.steps import Steps
+from proconsul.util.unsupported import ENVOY_EXTENSIONS
+
+LOOPBACK = "127.0.0.1"
+_AUTHORIZING = frozenset({"builtin/ext-authz", "builtin/lua", "builtin/wasm"})
+"""These Envoy extensions can reject calls, so leaving them out could widen access."""
+
+
+def sidecar_snapshot(
+    sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> Steps[SidecarSnapshot | None]:
+    """Returns None while the certificates or the intentions are missing."""
+    proxy, settings = sidecar.proxy, Settings(sidecar.proxy.config)
+    service = proxy.destination_service_name
+    if (trust := inputs.get(fetch.trust)) is None:
+        return None
+    leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
+    access = inputs.get(fetch.access, service, agent.default_allows)
+    protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
+    collector, upstreams = Upstreams(inputs, agent.datacenter, trust), []
+    for wanted in proxy.upstreams or ():
+        bind = _bind_of(wanted, agent)
+        with inputs.section(bind.listener) as upstream:
+            upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
+        if upstream.value is not None:
+            upstreams.append((bind, upstream.value))
+        yield
+    outbound = interception = None
+    if proxy.mode == TRANSPARENT:
+        outbound, interception = yield from collect_transparent(sidecar, collector, inputs)
+    if leaf is None or access is None or protocol is None:
+        return None
+    for extension in proxy.envoy_extensions or ():
+        inputs.leave_out(f"the extension {extension.name}", ENVOY_EXTENSIONS)
+        if extension.required or extension.name in _AUTHORIZING:
+            inputs.leave_out(
+                "inbound access", f"all calls are denied without the extension {extension.name}"
+            )
+            access = access_of((), default_allows=False)
+    host = settings.text("bind_address") or (sidecar.address if is_ip(sidecar.address) else "")
+    port = settings.number("bind_port") or sidecar.port
+    ipv6_host = "::" if agent.has_ipv6 and not host else ""
+    return SidecarSnapshot(
+        trust=trust,
+        leaf=leaf,
+        public=Bind(PUBLIC_LISTENER, host or ANY_ADDRESS, port, ipv6_host=ipv6_host),
+        application=ClusterEndpoint(
+            proxy.local_service_address or LOOPBACK, proxy.local_service_port
+        ),
+        protocol=protocol,
+        access=access,
+        config=proxy.config,
+        upstreams=tuple(upstreams),
+        outbound=outbound,
+        interception=interception,
+        exposed=(*(proxy.expose.paths or ()), *agent.exposed_checks(sidecar)),
+        agent_address=agent.address,
+        has_ipv6=agent.has_ipv6,
+        application_socket=proxy.local_service_socket_path or "",
+    )
+
+
+def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:
+    """The name is Consul's identifier of the upstream."""
+    kind = f"{PREPARED_QUERY}:" if upstream.destination_type == PREPARED_QUERY else ""
+    datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
+    name = f"{kind}{upstream.destination_name}{datacenter}"
+    if path := upstream.local_bind_socket_path:
+        return Bind(name, "", 0, path, int(upstream.local_bind_socket_mode or "0", 8))
+    if upstream.local_bind_address:
+        return Bind(name, upstream.local_bind_address, upstream.local_bind_port)
+    return Bind(name, LOOPBACK, upstream.local_bind_port, ipv6_host="::1" if agent.has_ipv6 else "")

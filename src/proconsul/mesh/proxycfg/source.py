@@ -1,0 +1,313 @@
+"""The Envoy resources of the proxies that are registered with this agent, kept up to date.
+
+Importing this module loads Envoy's types, which take several MB: load it with the first proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from msgspec import msgpack
+
+from proconsul.agent.local_state import LocalState
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    INGRESS_GATEWAY,
+    MESH_GATEWAY,
+    TERMINATING_GATEWAY,
+    NodeService,
+)
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
+from proconsul.mesh.envoy.assembly import Assembly, SharedParts
+from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.mesh.envoy.escape_hatches import has_resources
+from proconsul.mesh.envoy.ingress_gateway import ingress_gateway_resources
+from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
+from proconsul.mesh.envoy.options import ProxyOptions, apply_options
+from proconsul.mesh.envoy.registrations import exposes_servers
+from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.sidecar import sidecar_resources
+from proconsul.mesh.envoy.terminating_gateway import terminating_gateway_resources
+from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.ingress_gateway import ingress_gateway_snapshot
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.mesh_gateway import mesh_gateway_snapshot
+from proconsul.mesh.proxycfg.queries import ProxyQueries
+from proconsul.mesh.proxycfg.sidecar import sidecar_snapshot
+from proconsul.mesh.proxycfg.standby import ProxyState, Standby
+from proconsul.mesh.proxycfg.terminating_gateway import terminating_gateway_snapshot
+from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.time_limit import wait_for_event
+from proconsul.runtime.workers import compute
+from proconsul.util.steps import Steps
+
+log = logging.getLogger("proconsul.proxycfg")
+
+PAUSE_S = 0.005
+"""The least time between two snapshots of a proxy. Results that come meanwhile make one snapshot."""
+SMALL_SNAPSHOT_BYTES = 16 * 1024
+"""The resources of a larger snapshot are built on a thread. It has hundreds of endpoints or intentions."""
+TOKEN_RECHECK_S = 300.0
+"""A token is checked again after this time even if nothing changes: it may have been revoked."""
+BANNER_RECHECK_S = 3.0
+"""How often a mesh gateway's banner is compared with the cached permissions of its token."""
+LAST_PUSH_S = 0.2
+"""The time that a stream gets to send a gateway its last banner."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProxyKind:
+    """How proxies of one kind are configured."""
+
+    snapshot: Callable[[NodeService, ProxyEnvironment, ProxyInputs], Steps[Any]]
+    """Collects all that the configuration depends on into one value, or None if something is missing."""
+    resources: Callable[[Any, Assembly], ResourceSet]
+    """Builds Envoy's resources from such a value. It is pure, because it may run on a thread."""
+
+
+KINDS: Mapping[str, ProxyKind] = {
+    CONNECT_PROXY: ProxyKind(sidecar_snapshot, sidecar_resources),
+    INGRESS_GATEWAY: ProxyKind(ingress_gateway_snapshot, ingress_gateway_resources),
+    TERMINATING_GATEWAY: ProxyKind(terminating_gateway_snapshot, terminating_gateway_resources),
+    MESH_GATEWAY: ProxyKind(mesh_gateway_snapshot, mesh_gateway_resources),
+}
+
+
+def _collect(
+    proxy: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> Steps[tuple[Any, ProxyOptions] | None]:
+    """Returns the snapshot and the options of a proxy, or None if something is missing."""
+    # A mesh gateway ends neither TLS nor HTTP.
+    mesh = MeshConfigEntry() if proxy.kind == MESH_GATEWAY else inputs.get(fetch.mesh)
+    snapshot = yield from KINDS[proxy.kind].snapshot(proxy, agent, inputs)
+    if snapshot is None or mesh is None:
+        return None
+    return snapshot, ProxyOptions.of(proxy, mesh)
+
+
+class _Builder:
+    """Builds the resources of one proxy, and remembers from what."""
+
+    def __init__(self, shared: SharedParts) -> None:
+        self._parts, self._parts_with_options = Assembly(shared), Assembly()
+        self.snapshot: Any = None
+        self.options = ProxyOptions()
+
+    async def build(self, proxy: NodeService, snapshot: Any, options: ProxyOptions) -> ResourceSet:
+        """Most resources take less time to build than to hand to a thread."""
+        self.snapshot, self.options = snapshot, options
+        build = partial(KINDS[proxy.kind].resources, snapshot, self._parts)
+        if options != ProxyOptions():
+            return await compute(lambda: apply_options(build(), options, self._parts_with_options))
+        if has_resources(proxy.proxy) or not _is_small(snapshot):
+            return await compute(build)
+        return build()
+
+
+def _is_small(snapshot: Any) -> bool:
+    try:
+        return len(msgpack.encode(snapshot)) <= SMALL_SNAPSHOT_BYTES
+    except (ValueError, TypeError, OverflowError):  # a free-form setting may have any value
+        return False
+
+
+class _ReadingToken:
+    """Chooses the token for a proxy's queries: that of its registration, or Envoy's if that was deleted.
+
+    Otherwise the proxy would enforce its last intentions for ever.
+    """
+
+    def __init__(self, proxy_id: str, envoy_token: str) -> None:
+        self._proxy_id, self._envoy_token = proxy_id, envoy_token
+        self._clock = asyncio.get_running_loop().time
+        self._unknown, self._retry_at = "", 0.0
+
+    def token(self, registered: str) -> str:
+        """An unknown token is tried again from time to time, since it may only have been replicated late."""
+        is_replaced = registered == self._unknown and self._clock() < self._retry_at
+        return self._envoy_token if is_replaced else registered
+
+    def replace(self, registered: str) -> bool:
+        """Notes that the servers do not know the token in use. Returns True if there is another one."""
+        if self.token(registered) == self._envoy_token:
+            return False
+        log.warning(
+            "the token with which proxy %s was registered does not exist, so that of its Envoy is used: "
+            "register the proxy with a valid token",
+            self._proxy_id,
+        )
+        self._unknown, self._retry_at = registered, self._clock() + TOKEN_RECHECK_S
+        return True
+
+
+class ProxySource:
+    """Computes the configuration of each proxy of this agent."""
+
+    def __init__(
+        self,
+        environment: ProxyEnvironment,
+        queries: ProxyQueries,
+        state: LocalState,
+        default_token: Callable[[], str],
+        authorizer: Callable[[str], Awaitable[Authorizer]],
+    ) -> None:
+        """`default_token` reads for proxies that were registered without a token. `authorizer` says what
+        the token that an Envoy shows may do."""
+        self._environment, self._queries, self._state = environment, queries, state
+        self._default_token, self._authorizer = default_token, authorizer
+        self._shared = SharedParts()
+        self._standby = Standby(queries, state, self._registered_token, self._refresh)
+
+    async def run(self) -> None:
+        """Prepares the proxies that have no Envoy yet, until it is cancelled."""
+        await self._standby.run(lambda service: service.kind in KINDS)
+
+    async def _refresh(self, proxy: NodeService, state: ProxyState) -> None:
+        if not await self._gained_defaults(proxy):
+            collecting = _collect(proxy, self._environment, state.inputs)
+            await run_steps(state.inputs.compute(state.token, collecting))
+
+    async def watch(
+        self, proxy_id: str, token: str, naming_domain: str = ""
+    ) -> AsyncGenerator[ResourceSet, None]:
+        """Gives the proxy's resources as soon as all of them are known, and whenever they change.
+
+        Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
+        """
+        proxy = await self._authorize(proxy_id, token)
+        with self._standby.lend(proxy, token or self._default_token()) as state:
+            state.inputs.envoy_domain = naming_domain
+            async with aclosing(self._follow(proxy_id, token, state)) as configurations:
+                async for resources in configurations:
+                    yield resources  # noqa: ASYNC119 - the caller uses aclosing
+
+    async def _follow(
+        self, proxy_id: str, token: str, state: ProxyState
+    ) -> AsyncGenerator[ResourceSet, None]:
+        inputs, builder = state.inputs, _Builder(self._shared)
+        unsubscribe = self._state.subscribe(inputs.changed.set)
+        resources, logged = ResourceSet(), set[str]()
+        reading = _ReadingToken(proxy_id, token or self._default_token())
+        if state.token != self._registered_token(proxy_id):
+            reading.replace(self._registered_token(proxy_id))
+        try:
+            while True:
+                inputs.changed.clear()
+                proxy = await self._authorize(proxy_id, token)
+                registered, owner = self._registered_token(proxy_id), self._standby.owner_of(proxy)
+                collecting = _collect(proxy, self._environment, inputs)
+                found = await run_steps(inputs.compute(reading.token(registered), collecting))
+                snapshot, options = found or (None, builder.options)
+                if inputs.is_token_unknown and reading.replace(registered):
+                    continue
+                if found and builder.snapshot is None and await self._gained_defaults(proxy):
+                    continue
+                if found:
+                    state.owner, state.token = owner, reading.token(registered)
+                current_banner = partial(self._banner, proxy, token, reading.token(registered))
+                if (banner := await current_banner()) and snapshot is not None:
+                    snapshot = replace(snapshot, banner=banner)
+                if snapshot is not None and (snapshot, options) != (
+                    builder.snapshot,
+                    builder.options,
+                ):
+                    resources = await builder.build(proxy, snapshot, options)
+                    yield resources
+                problems = {*inputs.problems, *resources.problems}
+                for problem in problems - logged:
+                    log.error("proxy %s: %s", proxy_id, problem)
+                logged = problems
+                await self._next_change(inputs.changed, banner, current_banner)
+        except ProxyDeniedError:
+            if isinstance(builder.snapshot, MeshGatewaySnapshot):
+                # Envoy keeps its routes, and would go on saying that it is ready
+                refused = replace(builder.snapshot, banner=Banner.TOKEN_REFUSED)
+                yield await builder.build(NodeService(MESH_GATEWAY), refused, builder.options)  # noqa: ASYNC120 - a cancelled stream needs no error
+                await asyncio.sleep(LAST_PUSH_S)  # noqa: ASYNC120 - the same
+            raise
+        finally:
+            unsubscribe()
+
+    def _registered_token(self, proxy_id: str) -> str:
+        return self._state.service_token(proxy_id) or self._default_token()
+
+    async def _gained_defaults(self, proxy: NodeService) -> bool:
+        """A first configuration without the defaults would replace the listeners of a running Envoy."""
+        if self._environment.wait_for_defaults is not None:
+            await self._environment.wait_for_defaults(proxy.id)
+        return self._state.service(proxy.id) is not proxy
+
+    async def _banner(
+        self, proxy: NodeService, envoy_token: str, reading_token: str
+    ) -> Banner | None:
+        """Returns None unless the proxy is a mesh gateway."""
+        if proxy.kind != MESH_GATEWAY:
+            return None
+        try:
+            if not (await self._authorizer(envoy_token)).service_write(proxy.service):
+                return Banner.TOKEN_REFUSED
+            authorizer = await self._authorizer(reading_token)
+        except DomainError:
+            return Banner.TOKEN_REFUSED
+        if not (authorizer.service_read("") and authorizer.node_read("")):
+            return Banner.TOKEN_LACKS_READ
+        return Banner.READY if exposes_servers(proxy) else Banner.SERVERS_NOT_EXPOSED
+
+    async def _next_change(
+        self,
+        changed: asyncio.Event,
+        banner: Banner | None,
+        current_banner: Callable[[], Awaitable[Banner | None]],
+    ) -> None:
+        """Waits until a proxy has to be looked at again."""
+        loop = asyncio.get_running_loop()
+        earliest, recheck = loop.time() + PAUSE_S, loop.call_later(TOKEN_RECHECK_S, changed.set)
+        try:
+            while not changed.is_set() and await current_banner() is banner:
+                await wait_for_event(changed, BANNER_RECHECK_S if banner else None)
+        finally:
+            recheck.cancel()
+        if (pause_s := earliest - loop.time()) > 0:
+            await asyncio.sleep(pause_s)
+        await checkpoint()
+
+    async def _authorize(self, proxy_id: str, token: str) -> NodeService:
+        """Returns the proxy if the token may act for its service.
+
+        A token that may register no service at all does not learn which proxies exist.
+        """
+        try:
+            authorizer = await self._authorizer(token)
+        except DomainError as error:
+            raise ProxyDeniedError(str(error)) from error
+        if not authorizer.service_write_any():
+            raise ProxyDeniedError("permission denied")
+        service = self._registered(proxy_id)
+        is_sidecar = service.kind == CONNECT_PROXY
+        name = service.proxy.destination_service_name if is_sidecar else service.service
+        if not authorizer.service_write(name):
+            raise ProxyDeniedError("permission denied")
+        return service
+
+    def _registered(self, proxy_id: str) -> NodeService:
+        service = self._state.service(proxy_id)
+        if service is None:
+            raise UnknownProxyError(
+                f'unknown proxy ID "{proxy_id}": register it with this agent '
+                "(connect envoy -register, or PUT /v1/agent/service/register)"
+            )
+        if service.kind not in KINDS:
+            raise UnknownProxyError(
+                f'"{proxy_id}" is a service and not a proxy: use connect envoy -sidecar-for {proxy_id}'
+            )
+        return service

@@ -1,0 +1,93 @@
+"""Collects the snapshot of a terminating gateway from its registration and from the servers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from proconsul.domain.catalog.types import TERMINATING_GATEWAY, NodeService
+from proconsul.domain.mesh.config_entries.destination import destination_subset
+from proconsul.domain.mesh.config_entries.kinds import (
+    WILDCARD,
+    LinkedService,
+    ServiceResolverConfigEntry,
+    ServiceResolverSubset,
+)
+from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
+from proconsul.mesh.envoy.clusters import CONNECT_TIMEOUT_S
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.terminating_gateway import ExternalService, TerminatingGatewaySnapshot
+from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps
+
+
+def terminating_gateway_snapshot(
+    gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> Steps[TerminatingGatewaySnapshot | None]:
+    """Returns None while the roots or the gateway's config entry are not known."""
+    trust, resolvers = inputs.get(fetch.trust), inputs.get(fetch.resolvers) or {}
+    links = inputs.get(fetch.linked_services, gateway.service, TERMINATING_GATEWAY)
+    settings = inputs.get(fetch.link_settings, gateway.service)
+    if trust is None or links is None or settings is None:
+        return None
+    if (first := inputs.naming_domain(trust.domain)) != trust.domain:
+        trust = replace(
+            trust, other_domains=(*trust.other_domains, first)
+        )  # its connections may be open
+    timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
+    services = []
+    for name in (link.service.name for link in links):
+        # The settings in `links` are incomplete, and may be those of `*` although the service is named.
+        link = settings.get(go_lower(name)) or settings.get(WILDCARD)
+        resolver = resolvers.get(go_lower(name), NO_RESOLVER)
+        if link and (service := _service(name, link, resolver, timeout_s, agent, inputs)):
+            services.append(service)
+        yield
+    return TerminatingGatewaySnapshot(
+        agent.datacenter, trust, binds_of(gateway), tuple(services), is_dns_logical(gateway)
+    )
+
+
+def _service(
+    name: str,
+    link: LinkedService,
+    resolver: ServiceResolverConfigEntry,
+    timeout_s: float,
+    agent: ProxyEnvironment,
+    inputs: ProxyInputs,
+) -> ExternalService | None:
+    """Returns None while the service has no certificate, or the gateway's token may not act for it."""
+    subsets = {}
+    leaf = inputs.get_section(f"the certificate of {name}", fetch.leaf, name, ())
+    protocol = inputs.get_section(f"the protocol of {name}", fetch.protocol, name)
+    access = inputs.get_section(f"the access to {name}", fetch.access, name, agent.default_allows)
+    for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():
+        found = inputs.get_section(
+            f"the subset {label!r} of {name}",
+            fetch.instances,
+            name,
+            agent.datacenter,
+            subset,
+            False,
+        )
+        subsets[label] = found.endpoints if found else ()
+    if destination := (inputs.get(fetch.destinations) or {}).get(name):
+        for address in destination.addresses or ():
+            subsets[destination_subset(address)] = (ClusterEndpoint(address, destination.port),)
+    if leaf is None or protocol is None or access is None:
+        return None
+    timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s
+    return ExternalService(
+        link,
+        leaf,
+        protocol,
+        access,
+        subsets,
+        timeout_s,
+        resolver.load_balancer or None,
+        rewrites_host=not (destination or link.disable_auto_host_rewrite),
+    )

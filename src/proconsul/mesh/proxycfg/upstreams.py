@@ -1,0 +1,225 @@
+"""Collects where the calls for an upstream go: to its instances, or to mesh gateways that lead to them."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.config_entries.destination import destination_subset
+from proconsul.domain.mesh.config_entries.kinds import ServiceResolverSubset
+from proconsul.domain.mesh.discovery_chain import types as chains
+from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
+from proconsul.domain.mesh.requests import DiscoveryChainRequest
+from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.names import service_sni, trust_domain_of
+from proconsul.mesh.envoy.tls import Trust
+from proconsul.mesh.envoy.transparent import DirectTarget
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
+from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
+from proconsul.util.unsupported import PEERING
+
+
+class Upstreams:
+    """The upstreams of one proxy in `datacenter`."""
+
+    def __init__(
+        self,
+        inputs: ProxyInputs,
+        datacenter: str,
+        trust: Trust,
+        *,
+        shares_routes: bool = False,
+    ) -> None:
+        """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
+        self._shares_routes = shares_routes
+        self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust.domain
+        self._other_domains = trust.other_domains
+        self._naming_domain = inputs.naming_domain(trust.domain)
+        self._owners: dict[str, str] = {}
+        """The service that each cluster leads to, by the cluster's name."""
+        self._query_overrides: dict[str, DiscoveryChainRequest] = {}
+        """The settings of the first upstream for each prepared query, by the name of its cluster."""
+
+    def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> ResolvedUpstream | None:
+        """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
+        overrides = overrides_of(wanted, self._datacenter, default_mode)
+        if wanted.destination_type == PREPARED_QUERY:
+            return self._of_query(wanted, overrides)
+        chain = self._inputs.get(
+            fetch.chain, wanted.destination_name, overrides, self._shares_routes
+        )
+        if chain is None:
+            return None
+        targets, renamed = {}, {}
+        for key, target in (chain.targets or {}).items():
+            if target.peer:  # the local service of that name must not get its calls
+                name = f"{target.service}.{DEFAULT_NAMESPACE}.{target.peer}.external.{self._naming_domain}"
+                targets[key] = UpstreamTarget(target.peer, name, name, (), is_routed_by_sni=True)
+                renamed[key] = replace(target, name=name)
+                self._inputs.leave_out(f"the target {key}", PEERING)
+                continue
+            found = self._inputs.get(
+                fetch.instances, target.service, target.datacenter, target.subset, True
+            )
+            targets[key] = self._checked_target(target, found)
+            name = target.name
+            if not name.endswith(self._naming_domain) and (domain := trust_domain_of([name])):
+                name = name.removesuffix(domain) + self._naming_domain
+            if target.round_trip_ms:
+                targets[key] = replace(targets[key], round_trip_ms=target.round_trip_ms)
+            # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
+            if self._owners.setdefault(name, target.service) != target.service:
+                name = f"{name}~{target.service}"
+            if name != target.name:
+                renamed[key] = replace(target, name=name)
+        if renamed:
+            chain = replace(chain, targets={**(chain.targets or {}), **renamed})
+        return ResolvedUpstream(chain, targets, wanted.config)
+
+    def local_instances(self, service: str) -> fetch.Instances:
+        """Returns the proxies in this datacenter that accept calls for a service."""
+        here = self._datacenter
+        found = self._inputs.get(fetch.instances, service, here, ServiceResolverSubset(), True)
+        return found or fetch.Instances(service, here)
+
+    def direct_target(self, service: str, upstream: ResolvedUpstream | None) -> DirectTarget:
+        """Returns how single instances are called. The timeout is that of the service in its own chain."""
+        chain = upstream.chain if upstream else chains.CompiledDiscoveryChain()
+        timeouts_ns = (
+            node.resolver.connect_timeout_ns
+            for node in (chain.nodes or {}).values()
+            if node.resolver and (chain.targets or {})[node.resolver.target].service == service
+        )
+        timeout_s = next(timeouts_ns, CONNECT_TIMEOUT_NS) / 1e9
+        return DirectTarget(service, self._local_target(service), timeout_s)
+
+    def _local_target(self, service: str, subset: str = "") -> UpstreamTarget:
+        """Returns the names of a service in this datacenter, without endpoints."""
+        sni = service_sni(service, self._datacenter, self._trust_domain, subset=subset)
+        target = chains.DiscoveryTarget(service=service, datacenter=self._datacenter, sni=sni)
+        return self._target(target, None)
+
+    def of_destination(self, wanted: catalog.Upstream, address: str) -> ResolvedUpstream:
+        """One address of a `Destination` becomes a chain that leads to its terminating gateways."""
+        name, here, subset = wanted.destination_name, self._datacenter, destination_subset(address)
+        cluster = service_sni(name, here, self._naming_domain, subset=subset)
+        if self._owners.setdefault(cluster, name) != name:
+            cluster = f"{cluster}~{name}"
+        target = chains.DiscoveryTarget(service=name, datacenter=here, name=cluster)
+        gateways = replace(
+            self._local_target(name, subset),
+            endpoints=tuple(sorted(self.local_instances(name).terminating)),
+            is_routed_by_sni=True,
+        )
+        chain = _chain_to(target, overrides_of(wanted, here, ""))
+        return ResolvedUpstream(chain, {name: gateways}, wanted.config)
+
+    def _of_query(
+        self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest
+    ) -> ResolvedUpstream:
+        """A prepared query becomes a chain with one target, in the datacenter that has answered."""
+        name, datacenter = wanted.destination_name, overrides.evaluate_in_datacenter
+        cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._naming_domain}"
+        timeout_ns = overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
+        target = chains.DiscoveryTarget(service=name, datacenter=datacenter, name=cluster)
+        mode, digest = overrides.override_mesh_gateway.mode, ""
+        if self._query_overrides.setdefault(cluster, overrides) != overrides:
+            digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
+        chain = replace(_chain_to(target, overrides), customization_hash=digest)
+        if (found := self._inputs.get(fetch.prepared_query, name, datacenter)) is not None:
+            target = chains.DiscoveryTarget(
+                service=found.service,
+                datacenter=found.datacenter,
+                mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
+                sni=service_sni(found.service, found.datacenter, self._trust_domain),
+            )
+        return ResolvedUpstream(chain, {name: self._target(target, found)}, wanted.config)
+
+    def _configured_mode(self, found: fetch.Instances) -> str:
+        """Returns the gateway mode that config entries set for the result of a prepared query."""
+        if found.datacenter == self._datacenter:
+            return ""
+        entries = gateway_mode_entries(found.service)
+        modes = (self._inputs.get(fetch.gateway_mode, kind, name) for kind, name in entries)
+        return next(filter(None, modes), "")
+
+    def _checked_target(
+        self, target: chains.DiscoveryTarget, found: fetch.Instances | None
+    ) -> UpstreamTarget:
+        """Returns a target whose terminating gateways are only as healthy as the service behind them."""
+        unchecked = self._target(target, found)
+        if found is None or not found.terminating:
+            return unchecked
+        behind = self._inputs.get(
+            fetch.instances, target.service, target.datacenter, target.subset, False
+        )
+        if behind is None or behind.is_healthy:
+            return unchecked
+        endpoints = tuple(
+            replace(endpoint, healthy=False) if endpoint in found.terminating else endpoint
+            for endpoint in found.endpoints
+        )
+        checked = self._target(target, replace(found, endpoints=endpoints))
+        return replace(checked, last_resort=unchecked)
+
+    def _target(
+        self, target: chains.DiscoveryTarget, found: fetch.Instances | None
+    ) -> UpstreamTarget:
+        datacenter, through = target.datacenter, first_gateways(target, self._datacenter)
+        identity = (
+            "" if target.external else _identity(self._trust_domain, datacenter, target.service)
+        )
+        aliases = tuple(
+            _identity(other, datacenter, target.service) for other in self._other_domains
+        )
+        if not through:
+            is_routed = target.external or bool(found and found.terminating)
+            return UpstreamTarget(
+                datacenter,
+                target.sni,
+                identity,
+                found.endpoints if found else None,
+                is_routed,
+                aliases=aliases,
+            )
+        gateways = self._gateways(through)
+        # If only the servers of a datacenter are silent, its services may still work, so they are tried.
+        if gateways and found is not None and not found.is_healthy:
+            gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
+        return UpstreamTarget(
+            datacenter, target.sni, identity, gateways, is_routed_by_sni=True, aliases=aliases
+        )
+
+    def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:
+        if datacenter != self._datacenter:
+            remote = (self._inputs.get(fetch.remote_datacenters) or {}).get(datacenter)
+            if remote is not None:
+                return remote.gateways
+        return self._inputs.get(fetch.mesh_gateways, datacenter)
+
+
+def _chain_to(
+    target: chains.DiscoveryTarget, overrides: DiscoveryChainRequest
+) -> chains.CompiledDiscoveryChain:
+    """Returns a chain with a single target, whose ID is the name of its service."""
+    name, timeout_ns = target.service, overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
+    resolver = chains.DiscoveryResolver(default=True, connect_timeout_ns=timeout_ns, target=name)
+    return chains.CompiledDiscoveryChain(
+        service_name=name,
+        datacenter=target.datacenter,
+        protocol=overrides.override_protocol or "tcp",
+        start_node=name,
+        nodes={name: chains.DiscoveryGraphNode(chains.RESOLVER, name, resolver=resolver)},
+        targets={name: target},
+    )
+
+
+@lru_cache(maxsize=1024)  # every snapshot needs it for every target
+def _identity(trust_domain: str, datacenter: str, service: str) -> str:
+    return SpiffeServiceId(trust_domain, DEFAULT_NAMESPACE, datacenter, service).uri

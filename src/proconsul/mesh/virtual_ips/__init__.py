@@ -1,0 +1,1 @@
+"""The virtual IPs by which transparent proxies recognize services."""

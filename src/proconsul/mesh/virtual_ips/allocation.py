@@ -1,0 +1,148 @@
+"""Turns the allocation of virtual IPs on, and finds addresses for the services that the FSM misses (ADR 26).
+
+Consul 1.8 cannot restore a snapshot with the flags. So the leader sets them only when the datacenter needs
+addresses, or has a server of a Consul that would set them itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Iterable, Iterator
+from operator import attrgetter
+
+from msgspec import Struct
+
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    TERMINATING_GATEWAY,
+    TRANSPARENT,
+    ConnectProxyConfig,
+    Node,
+    NodeService,
+    ServiceName,
+    mesh_name,
+)
+from proconsul.domain.kv.txn import TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
+from proconsul.domain.levels import Level
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh import virtual_ips as v
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.system_metadata import Record
+from proconsul.mesh.config_entries.admission import OF_SERVICES
+from proconsul.mesh.envoy.names import is_valid_sni
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.server.freed_addresses import PLACEHOLDER
+from proconsul.server.reads import RequestError
+from proconsul.state.gateways import destinations
+from proconsul.state.tables import Tables
+from proconsul.state.virtual_ips import find
+
+BATCH_S = 0.25
+"""The routine looks at the state at most this often."""
+_SERVICES_PER_COMMAND = 32
+_FLAGS = (v.ENABLED, v.ENABLED_FOR_GATEWAYS)
+
+
+class _FormerAddresses(Struct):
+    service: str
+    manual: list[str] | None = None
+
+
+_FORMER_TABLE = Record("virtual-ips", dict[str, _FormerAddresses])
+"""Earlier versions kept the addresses in this record."""
+
+
+async def enable(context: ServerContext) -> None:
+    """Sets the flags, which also select the rules of Consul 1.16 for the FSM.
+
+    Raises Raft's errors, and `RequestError` if a server in Raft is too old.
+    """
+    store = context.store
+    missing = [flag for flag in _FLAGS if not store.tables.has_flag(flag)]
+    if missing and (level := context.level()) < Level.CONSUL_1_16:
+        raise RequestError(f"virtual IPs cannot be turned on beside {level.label}: replace it")
+    for flag in missing:
+        await context.set_metadata(flag, "true")
+
+
+async def run(context: ServerContext) -> None:
+    """The leader's routine. It runs until it is cancelled."""
+    store = context.store
+    while True:
+        entries = store.config_entries.get(c.MESH, c.MESH)
+        watches = [store.catalog.version().watch, store.virtual_ips_version().watch, entries.watch]
+        former = store.metadata.get(_FORMER_TABLE).value
+        is_used = bool(former) or _uses_transparent_mode(store.tables)
+        level = context.level()
+        if level == Level.CONSUL_1_16 or (is_used and level == Level.PROCONSUL):
+            await enable(context)
+        if is_used and store.tables.has_current_rules:
+            _, intentions, watch = await run_steps(store.intentions.all())
+            watches.append(watch)
+            await reserve(context, mesh_services(store.tables, intentions))
+            if former:
+                for row in filter(attrgetter("manual"), former.values()):
+                    await assign_manual(context, row.service, row.manual)
+                await context.update_record(_FORMER_TABLE, lambda _: None)
+        # No watch reports that an old server has left Raft.
+        await next_change(watches, 5.0 if level < Level.CONSUL_1_16 else None)
+        await asyncio.sleep(BATCH_S)
+
+
+async def reserve(context: ServerContext, services: Iterable[str]) -> None:
+    """Allocates addresses for those services that have none. Raises Raft's errors and `RequestError`.
+
+    Consul has no command for this. A transaction therefore registers a sidecar for each service, and deletes
+    it again. No reader sees the sidecars, and the addresses stay.
+    """
+    missing = sorted(name for name in services if find(context.store.tables, name) is None)
+    for start in range(0, len(missing), _SERVICES_PER_COMMAND):
+        node = Node(node=f"{PLACEHOLDER}-{uuid.uuid4()}")
+        ops = [TxnOp(node=TxnNodeOp("set", node))]
+        for name in missing[start : start + _SERVICES_PER_COMMAND]:
+            proxy = ConnectProxyConfig(destination_service_name=name)
+            sidecar = NodeService(kind=CONNECT_PROXY, id=name, service=node.node, proxy=proxy)
+            ops.append(TxnOp(service=TxnServiceOp("set", node.node, sidecar)))
+        ops.append(TxnOp(node=TxnNodeOp("delete", node)))
+        if errors := (await context.apply(MessageType.TXN, TxnRequest(ops=ops))).errors:
+            raise RequestError(errors[0].what)
+
+
+async def assign_manual(
+    context: ServerContext, service: str, addresses: list[str] | None
+) -> v.ManualVIPsResponse:
+    """Replaces a service's manual addresses. Raises `RequestError` if a server in Raft is too old."""
+    if (level := context.level()) < Level.CONSUL_1_16:
+        raise RequestError(f"{level.label} cannot store manual virtual IPs: replace that server")
+    command = v.ServiceVirtualIP(v.AddressOwner(ServiceName(service)), manual_ips=addresses)
+    response: v.ManualVIPsResponse = await context.apply(
+        MessageType.UPDATE_VIRTUAL_IP, command, may_ignore=True
+    )
+    return response
+
+
+def _uses_transparent_mode(t: Tables) -> bool:
+    proxies = (t.services[node][key].proxy for node, key in t.service_kinds.get(CONNECT_PROXY, ()))
+    return any(proxy.mode == TRANSPARENT for proxy in proxies) or any(
+        isinstance(entry, c.ProxyConfigEntry | c.ServiceConfigEntry) and entry.mode == TRANSPARENT
+        for entry in t.config_entries.values()
+    )
+
+
+def mesh_services(t: Tables, intentions: ixn.Ranked) -> set[str]:
+    """Returns the names that get an address. Entries and intentions also name services that run elsewhere."""
+
+    def names() -> Iterator[str]:
+        for instances in t.connect_names.values():
+            node, key = min(instances)
+            yield mesh_name(t.services[node][key])
+        links = t.gateway_services.values()
+        yield from (link.service.name for link in links if link.gateway_kind == TERMINATING_GATEWAY)
+        yield from (entry.name for entry in t.config_entries.values() if entry.KIND in OF_SERVICES)
+        yield from (intention.destination_name for intention in intentions.all)
+
+    return set(filter(is_valid_sni, set(names()) - destinations(t).keys()))

@@ -1,0 +1,178 @@
+"""Looks up virtual IPs, and tells transparent proxies which services they may call."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from ipaddress import IPv4Address
+
+from proconsul.acl.filtering import AclFilter
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.bounds import long_name
+from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
+from proconsul.domain.mesh import virtual_ips as v
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.resolve import central_upstreams, resolve
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.requests import IntentionMatchEntry, ServiceConfigRequest
+from proconsul.domain.mesh.rules import allowed_destinations
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.mesh.config_entries.admission import require_for_entries
+from proconsul.mesh.envoy.names import is_valid_sni
+from proconsul.mesh.virtual_ips import allocation
+from proconsul.reads.query_cache import ScanResult
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, Scanner, meta, refuse
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.gateways import destinations
+from proconsul.state.tables import Tables
+from proconsul.state.virtual_ips import find
+from proconsul.state.virtual_ips import find as addresses_of
+from proconsul.state.watch import QueryResult
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
+
+MANUAL_MAX = 8
+UNALLOCATED = str(v.VIRTUAL_NETWORK[0])
+"""No service ever gets this address."""
+
+
+class VirtualIPs:
+    """The virtual IPs of this datacenter."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context, self._store, self._scanner = context, context.store, Scanner(context)
+
+    def _mesh(self) -> QueryResult[c.MeshConfigEntry | None]:
+        """The index and the watch are those of all config entries except intentions."""
+        return self._store.config_entries.of_type(c.MeshConfigEntry, c.MESH)
+
+    async def lookup(self, request: ServiceSpecificRequest, call: Call) -> str:
+        """Returns the virtual IP of a service, or "" if it has none or is hidden from the token."""
+        name, t = request.service_name, self._store.tables
+        if row := addresses_of(t, name):
+            return row.address if call.authorizer.service_read(_spelling(t, row)) else ""
+        # Until allocation is on, no proxy routes by these addresses, so one serves for all.
+        is_in_mesh = go_lower(name) in t.connect_names and not t.has_current_rules
+        return UNALLOCATED if is_in_mesh and call.authorizer.service_read(name) else ""
+
+    async def upstreams(
+        self, request: v.ImplicitUpstreamsRequest, call: Call
+    ) -> v.IndexedImplicitUpstreams:
+        """Returns the readable services that a service may call, at least with some requests."""
+        store, source, authorizer = self._store, request.service_name, call.authorizer
+        refuse(long_name(ServiceName=source, GatewayMode=request.gateway_mode))
+        authorizer.require("intention:read", source)
+
+        def query(_acl: AclFilter) -> Steps[ScanResult]:
+            index, intentions, watch = yield from store.intentions.all()
+            require_for_entries(store, source, authorizer.service_read)
+            entries, records = self._mesh(), store.virtual_ips_version()
+            mesh = entries.value or c.MeshConfigEntry()
+            defaults = resolve(ServiceConfigRequest(name=source), store.config_entries.find)
+            fields = {
+                "upstreams": tuple(self._allowed(request, intentions, authorizer)),
+                "mesh_destinations_only": mesh.transparent_proxy.mesh_destinations_only,
+                "mutual_tls_mode": defaults["mutual_tls_mode"] or "",
+            }
+            watch = watch.merged(entries.watch).merged(records.watch)
+            return QueryResult(max(index, entries.index, records.index), fields, watch)
+
+        return await self._scanner.scan("Of", request, call, query, v.IndexedImplicitUpstreams)
+
+    async def upstream_names(
+        self, request: ServiceSpecificRequest, call: Call, *, external: bool = False
+    ) -> IndexedServiceList:
+        """Returns the same for Consul's proxies: the services in the mesh, or those with a `Destination`."""
+        found = await self.upstreams(
+            v.ImplicitUpstreamsRequest(service_name=request.service_name, **request.options()), call
+        )
+        names = (
+            row.settings.destination_name
+            for row in found.upstreams
+            if bool(row.destination) == external
+        )
+        services = [ServiceName(name) for name in names if name != request.service_name]
+        return IndexedServiceList(services=services, **meta(self._context, found.index))
+
+    def _allowed(
+        self, request: v.ImplicitUpstreamsRequest, intentions: ixn.Ranked, authorizer: Authorizer
+    ) -> Iterator[v.ImplicitUpstream]:
+        source, find = request.service_name, self._store.config_entries.find
+        t = self._store.tables
+        external = destinations(t)
+        names = (_spelling(t, row) for row in t.virtual_ips.values() if not row.service.peer)
+        allowed = allowed_destinations(
+            intentions.matching(ixn.MATCH_SOURCE, IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)),
+            sorted({*external, *filter(is_valid_sni, names)}),
+            default_allows=self._context.config.acl.allows_calls_by_default,
+        )
+        readable = filter(authorizer.service_read, allowed)
+        for settings in central_upstreams(source, request.gateway_mode, readable, find):
+            if destination := external.get(settings.destination_name):
+                yield v.ImplicitUpstream(settings, destination=destination)
+            elif row := addresses_of(t, settings.destination_name):
+                yield v.ImplicitUpstream(settings, (row.address, *(row.manual_ips or ())))
+
+    async def assign(self, request: v.ManualVIPsRequest, call: Call) -> v.ManualVIPsResponse:
+        """Replaces the manual addresses of a service. Other services that have one of them lose it."""
+        call.authorizer.require("mesh:write")
+        context, name, wanted = self._context, request.service, set(request.manual_vips or ())
+        _check_manual(wanted)
+        if addresses_of(self._store.tables, name) is None:
+            intentions = (await run_steps(self._store.intentions.all())).value
+            is_found = name in allocation.mesh_services(self._store.tables, intentions)
+            if not is_found or not wanted:
+                return v.ManualVIPsResponse(is_found)
+            await allocation.enable(context)
+            await allocation.reserve(context, [name])
+        if (row := find(self._store.tables, name)) and set(row.manual_ips or ()) == wanted:
+            return v.ManualVIPsResponse(found=True)  # a write would wake every transparent proxy
+        return await allocation.assign_manual(context, name, sorted(wanted))
+
+
+def _spelling(t: Tables, row: v.ServiceVirtualIP) -> str:
+    """Returns the name that the service has now. Its row keeps the first case of letters for ever."""
+    name = row.name
+    for node, key in t.connect_names.get(go_lower(name), ()):
+        if (name := mesh_name(t.services[node][key])) == row.name:
+            break
+    return name
+
+
+def _check_manual(addresses: set[str]) -> None:
+    if len(addresses) > MANUAL_MAX:
+        raise RequestError(
+            f"cannot associate more than {MANUAL_MAX} manual virtual IPs with the same service"
+        )
+    for address in sorted(addresses):
+        try:
+            parsed = IPv4Address(address)
+        except ValueError:
+            raise RequestError(f"{go_quote(address[:64])} is not a valid IPv4 address") from None
+        for network in v.RESERVED_NETWORKS:
+            if parsed in network:
+                raise RequestError(f"{address} is reserved: choose an address outside {network}")
+
+
+def virtual_ips(context: ServerContext) -> Subsystem:
+    """The methods for transparent proxies, and the routine that assigns addresses."""
+    addresses = VirtualIPs(context)
+    return Subsystem(
+        [
+            Endpoint(methods.CATALOG_VIRTUAL_IP, Cost.POINT, addresses.lookup),
+            Endpoint(methods.INTERNAL_IMPLICIT_UPSTREAMS, Cost.ROWS, addresses.upstreams),
+            Endpoint(methods.INTERNAL_INTENTION_UPSTREAMS, Cost.ROWS, addresses.upstream_names),
+            Endpoint(
+                methods.INTERNAL_INTENTION_DESTINATIONS,
+                Cost.ROWS,
+                partial(addresses.upstream_names, external=True),
+            ),
+            Endpoint(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, Cost.WRITE, addresses.assign),
+        ],
+        leader_routines={"virtual-ips": partial(allocation.run, context)},
+    )

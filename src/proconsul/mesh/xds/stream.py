@@ -1,0 +1,289 @@
+"""The stream of one Envoy: it translates gRPC into calls of `subscriptions`.
+
+A stream has three tasks: one sends, one reads, and one follows the proxy's resources. The last two only note
+what is new and wake the first. So every burst of changes becomes one push, and a slow Envoy holds up nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import AsyncGenerator, Callable
+from functools import partial
+from typing import Any
+
+import grpc
+import grpc.aio
+from envoy.service.discovery.v3 import discovery_pb2
+
+from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.mesh.envoy.names import trust_domain_of
+from proconsul.mesh.envoy.resources import ResourceSet, encode
+from proconsul.mesh.xds.requests import decode_request
+from proconsul.mesh.xds.stream_slots import StreamSlots
+from proconsul.mesh.xds.subscriptions import (
+    DeltaRequest,
+    DeltaResponse,
+    Subscriptions,
+    XdsNack,
+)
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import FairSemaphore, checkpoint
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import wait_for_event
+from proconsul.runtime.workers import compute
+from proconsul.telemetry.metrics import INTERVAL_S, Metrics
+from proconsul.util.errors import WireError
+
+log = logging.getLogger("proconsul.envoy")
+
+TOKEN_KEY = "x-consul-token"
+FIRST_REQUEST_S_MAX = 3.0
+"""How long the first request may take. Envoy sends it together with the stream's headers."""
+FIRST_REQUESTS_MAX, FIRST_REQUESTS_OF_CLIENT = 8, 2
+"""How many first requests are read concurrently. Each may have 4 MB."""
+NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
+"""The memory for the names that one stream subscribes to, and for those of all streams."""
+FEW_NAMES_BYTES = 256 * 1024
+"""A stream may use this much even beyond `ALL_NAMES_BYTES_MAX`. It is enough for hundreds of upstreams."""
+LARGE_MESSAGE_BYTES = 256 * 1024
+_LOGGED_CHARS_MAX = 4096
+
+ResourceWatch = Callable[[str, str, str], AsyncGenerator[ResourceSet, None]]
+"""Gives the resources of a proxy, by its id and the token that its Envoy shows, whenever they change.
+
+The third argument is the trust domain in the names of the clusters that Envoy already has, or "".
+The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
+less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or later. It
+is closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
+"""
+
+
+class SharedStreamState:
+    """The state that all streams of one server share."""
+
+    def __init__(self, watch: ResourceWatch, slots: StreamSlots) -> None:
+        self.watch = watch
+        self.slots = slots
+        self.metrics = Metrics()
+        self.on_decision: Callable[[str, str, str, str], None] = lambda *_: None
+        """Gets the peer, the token, the proxy's id and the denial, which is "" if the proxy is admitted."""
+        self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
+        self.names_bytes = 0
+        """The memory of the names that all streams have subscribed to."""
+        self.pushes = 0
+        """How many responses all streams have sent."""
+        self.refusals = 0
+        """How many NACKs all streams have received."""
+
+    async def measure(self) -> None:
+        """Updates the gauges twice in each interval of the metrics, until cancelled."""
+        while True:
+            self.metrics.gauge("consul.xds.server.streams", self.slots.used, (("version", "v3"),))
+            self.metrics.gauge(
+                "consul.xds.server.streamsUnauthenticated", self.slots.unauthenticated
+            )
+            await asyncio.sleep(INTERVAL_S / 2)
+
+
+class XdsStream:
+    """One connected Envoy."""
+
+    def __init__(
+        self, shared: SharedStreamState, context: grpc.aio.ServicerContext[Any, Any], peer: str
+    ) -> None:
+        self._shared, self._context, self._peer = shared, context, peer
+        self._names_bytes = 0
+        self._subscriptions = Subscriptions()
+        self._wake = asyncio.Event()
+        self._admitted = asyncio.Event()
+        """Set when the proxy exists and its token is valid. Its requests are not read before that."""
+        self._end: tuple[grpc.StatusCode, str] | None = None
+        self._proxy_id = ""
+        self._began = time.monotonic()
+
+    async def run(self) -> tuple[grpc.StatusCode, str]:
+        """Serves until one side ends the stream. Returns the status and the text that say why."""
+        if (denial := await self._denial()) is not None:
+            self._report(denial)
+            return grpc.StatusCode.PERMISSION_DENIED, denial
+        slots, token = self._shared.slots, self._token()
+        try:
+            async with asyncio.timeout(None) as lease:
+                displace = partial(lease.reschedule, 0.0)
+                try:
+                    if slots.take(token, displace):
+                        return await self._serve()
+                finally:
+                    slots.release(token, displace)
+        except TimeoutError:
+            log.warning(
+                "disconnecting proxy %s, because its token has too many streams", self._proxy_id
+            )
+        return (
+            grpc.StatusCode.RESOURCE_EXHAUSTED,
+            f"this agent serves {slots.count} proxies already",
+        )
+
+    async def _serve(self) -> tuple[grpc.StatusCode, str]:
+        client.set(("xds", self._peer.rpartition(":")[0], self._token()))
+        try:
+            async with self._shared.first_requests.slot():
+                self._proxy_id, first = await _decode(await self._first_request())
+        except WireError as error:
+            return grpc.StatusCode.INVALID_ARGUMENT, str(error)
+        if not self._proxy_id:
+            return (
+                grpc.StatusCode.INVALID_ARGUMENT,
+                "the first request has no node id (the proxy's)",
+            )
+        log.info("proxy %s connected", self._proxy_id)
+        try:
+            async with TaskScope(f"xds/{self._proxy_id}") as scope:
+                _ = scope.spawn("requests", self._read(first))
+                _ = scope.spawn("resources", self._follow(trust_domain_of(first.initial_versions)))
+                del first  # it may have megabytes
+                await self._send()
+        finally:
+            self._shared.names_bytes -= self._names_bytes
+        status, reason = self._end or (grpc.StatusCode.OK, "")
+        log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
+        return status, reason
+
+    async def _denial(self) -> str | None:
+        """Returns why the token may not act for any proxy, or None. Nothing is read from a denied peer."""
+        try:
+            async with contextlib.aclosing(self._shared.watch("", self._token(), "")) as watching:
+                await anext(watching, None)
+        except ProxyDeniedError as error:
+            return str(error)
+        except UnknownProxyError:
+            pass
+        return None
+
+    async def _first_request(self) -> Any:
+        try:
+            async with asyncio.timeout(FIRST_REQUEST_S_MAX):
+                first = await self._context.read()
+        except TimeoutError:
+            first = None
+        if first is None or first is grpc.aio.EOF:
+            await self._context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no request came")
+        return first
+
+    def _report(self, denial: str) -> None:
+        self._shared.on_decision(self._peer, self._token(), self._proxy_id, denial)
+
+    def _finish(self, status: grpc.StatusCode, reason: str) -> None:
+        if self._end is None:
+            self._end = (status, reason)
+        self._wake.set()
+
+    async def _read(self, request: DeltaRequest) -> None:
+        """Handles requests until Envoy closes the stream or exceeds a bound."""
+        await self._admitted.wait()
+        await checkpoint()
+        try:
+            while True:
+                self._handle(request)
+                del request  # it may have megabytes, and the next one may never come
+                data = await self._context.read()
+                if data is grpc.aio.EOF:
+                    self._finish(grpc.StatusCode.OK, "")
+                    return
+                # Sending a change to other proxies is more urgent than reading this acknowledgement.
+                await checkpoint()
+                _, request = await _decode(data)
+                del data
+        except WireError as error:
+            self._finish(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
+
+    def _handle(self, request: DeltaRequest) -> None:
+        """Raises `WireError` if the peer exceeds a bound."""
+        if (refusal := self._subscriptions.handle(request)) is not None:
+            self._log_nack(refusal)
+        if not self._subscriptions.is_idle:
+            self._wake.set()
+        before, size = self._names_bytes, self._subscriptions.size
+        self._names_bytes = size
+        self._shared.names_bytes += size - before
+        is_full = self._shared.names_bytes > ALL_NAMES_BYTES_MAX
+        if size > max(before, FEW_NAMES_BYTES if is_full else NAMES_BYTES_MAX):
+            raise WireError(f"the agent has no capacity for subscriptions of {size} bytes")
+
+    def _log_nack(self, refusal: XdsNack) -> None:
+        self._shared.refusals += 1
+        log.warning(
+            "proxy %s refused its configuration and keeps the last good one: %s (%s: %s)",
+            self._proxy_id,
+            refusal.reason[:_LOGGED_CHARS_MAX],
+            refusal.type_url.rpartition(".")[2],
+            ", ".join(refusal.names[:10])[:_LOGGED_CHARS_MAX],
+        )
+
+    async def _follow(self, naming_domain: str) -> None:
+        """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
+        try:
+            watching = self._shared.watch(self._proxy_id, self._token(), naming_domain)
+            async with contextlib.aclosing(watching):
+                async for resources in watching:
+                    self._subscriptions.update(resources)
+                    if not self._admitted.is_set():
+                        self._report("")
+                        took_ms = (time.monotonic() - self._began) * 1000
+                        self._shared.metrics.sample("consul.xds.server.streamStart", took_ms)
+                    self._admitted.set()
+                    self._wake.set()
+            self._finish(grpc.StatusCode.UNAVAILABLE, "the proxy's configuration has ended")
+        except UnknownProxyError as error:
+            self._finish(grpc.StatusCode.NOT_FOUND, str(error))
+        except ProxyDeniedError as error:
+            self._report(str(error))
+            self._finish(grpc.StatusCode.PERMISSION_DENIED, str(error))
+        except Exception as error:
+            log.exception("configuration of proxy %s failed", self._proxy_id)
+            self._finish(grpc.StatusCode.INTERNAL, f"{type(error).__name__}: {error}")
+
+    async def _send(self) -> None:
+        clock = asyncio.get_running_loop().time
+        while self._end is None:
+            self._wake.clear()
+            for response in self._subscriptions.poll(clock()):
+                self._shared.pushes += 1
+                log.debug(
+                    "proxy %s: %d resources and %d removals of %s",
+                    self._proxy_id, len(response.resources), len(response.removed),
+                    response.type_url,
+                )  # fmt: skip
+                await self._write(response)
+            deadline = self._subscriptions.get_timer()
+            await wait_for_event(self._wake, None if deadline is None else deadline - clock())
+
+    async def _write(self, response: DeltaResponse) -> None:
+        if sum(len(resource.body) for resource in response.resources) > LARGE_MESSAGE_BYTES:
+            await checkpoint()  # many proxies may get such a response at the same time
+        await self._context.write(_encode(response))
+
+    def _token(self) -> str:
+        for key, value in self._context.invocation_metadata() or ():
+            if key == TOKEN_KEY:
+                return value.decode() if isinstance(value, bytes) else str(value)
+        return ""
+
+
+async def _decode(data: bytes) -> tuple[str, DeltaRequest]:
+    if len(data) > LARGE_MESSAGE_BYTES:
+        return await compute(decode_request, data)
+    return decode_request(data)
+
+
+def _encode(response: DeltaResponse) -> bytes:
+    message = discovery_pb2.DeltaDiscoveryResponse(
+        type_url=response.type_url, nonce=response.nonce, removed_resources=response.removed
+    )
+    for resource in response.resources:
+        body = message.resources.add(name=resource.name, version=resource.version).resource
+        body.type_url, body.value = response.type_url, resource.body
+    return encode(message)

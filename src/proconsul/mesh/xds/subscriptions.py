@@ -1,0 +1,266 @@
+"""What one Envoy has, wants and is owed: the delta xDS protocol without gRPC.
+
+Follows envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol (incremental xDS). All changes to the state
+of a stream are here and in `type_state`. `stream` passes requests and resource sets in, and sends what
+`poll` returns.
+
+`mesh.envoy.resources` has the order of the types. New listeners and routes wait until all new clusters are
+sent, and then for a limited time until Envoy has the destinations that they lead to. Clusters are removed
+when Envoy has accepted listeners and routes that no longer lead there. A type has at most one
+unacknowledged response, so a burst of changes is sent as one. Megabytes of resources are sent in several
+responses, each after the acknowledgement of the last.
+
+Envoy may drop a whole response for one wrong resource, such as new intentions for another service's route.
+After a NACK, the response is therefore repeated in halves. A resource that is refused alone counts as sent
+until it changes. Envoy keeps its last good version, which may lead to clusters that are gone from the set.
+So no cluster is removed until then, unless there is no such version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from proconsul.mesh.envoy.resources import (
+    CLUSTER,
+    DESTINATIONS,
+    ENDPOINT,
+    ENTRANCES,
+    LISTENER,
+    ROOTS,
+    SENDING_ORDER,
+    ResourceSet,
+    XdsResource,
+)
+from proconsul.mesh.xds.type_state import TypeState
+from proconsul.util.errors import WireError
+
+NAMES_MAX = 100_000
+"""Bound of the names that one stream may subscribe to, per type."""
+TYPES_MAX = 16
+HALVES_MAX = 128
+"""Bounds the memory for a peer that refuses everything. One response needs 17 at most."""
+ENTRANCE_WAIT_S_MAX = 1.0
+"""So long listeners and routes wait for their destinations."""
+_REFERRED = frozenset(SENDING_ORDER) - ROOTS
+
+
+class DeltaRequest(Struct, frozen=True):
+    """A DeltaDiscoveryRequest, without its node."""
+
+    type_url: str
+    subscribe: tuple[str, ...] = ()
+    unsubscribe: tuple[str, ...] = ()
+    initial_versions: Mapping[str, str] = {}
+    nonce: str = ""
+    error: str | None = None
+    """Why Envoy refused the response `nonce`; None if it did not."""
+
+
+class DeltaResponse(Struct, frozen=True):
+    """A DeltaDiscoveryResponse."""
+
+    type_url: str
+    nonce: str
+    resources: tuple[XdsResource, ...]
+    removed: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class XdsNack:
+    """Envoy's NACK: its reason, and what it was about. For the log."""
+
+    type_url: str
+    reason: str
+    names: tuple[str, ...]
+
+
+class Subscriptions:
+    """The state of one ADS stream. `now` is on any monotonic clock, in seconds."""
+
+    def __init__(self) -> None:
+        self._types: dict[str, TypeState] = {}
+        self._target: ResourceSet | None = None
+        self._unsent: set[str] = set()
+        """The types that may have something left to send. A change mostly concerns one type."""
+        self._refused_listeners: set[str] = set()
+        """The versions of the listeners that are replaced by their fallbacks."""
+        self._last_nonce = 0
+        self._entrance_deadline: float | None = None
+
+    def update(self, target: ResourceSet) -> None:
+        """Sets the resources that the proxy should have from now on."""
+        self._target = target
+        for url, state in self._types.items():
+            resources = target.of_type(url)
+            if url == LISTENER and self._refused_listeners:
+                resources = self._with_fallbacks(resources)
+            if state.target != resources:
+                state.retarget(resources)
+                self._unsent.add(url)
+
+    def _with_fallbacks(self, listeners: Mapping[str, XdsResource]) -> dict[str, XdsResource]:
+        """Also forgets the refusals of listeners that have changed since."""
+        chosen, refused = dict(listeners), set[str]()
+        for name in listeners:
+            while (
+                listener := chosen[name]
+            ).fallback and listener.version in self._refused_listeners:
+                refused.add(listener.version)
+                chosen[name] = listener.fallback
+        self._refused_listeners = refused
+        return chosen
+
+    @property
+    def is_idle(self) -> bool:
+        """True if `poll` has nothing to do."""
+        return not self._unsent
+
+    @property
+    def size(self) -> int:
+        """The bytes of the names that the peer has chosen."""
+        return sum(len(url) + state.size for url, state in self._types.items())
+
+    def handle(self, request: DeltaRequest) -> XdsNack | None:
+        """Takes a request. Returns what Envoy refused, if the request says so.
+
+        Raises `WireError` if the peer exceeds a bound.
+        """
+        url, state = request.type_url, self._types.get(request.type_url)
+        first = state is None
+        if state is None:
+            state = self._types[url] = self._new_state(request)
+            for name, version in request.initial_versions.items():
+                state.resume(name, version)
+        for name in request.subscribe:
+            state.subscribe(name, again=not first)
+        for name in request.unsubscribe:
+            state.unsubscribe(name)
+        if first or request.subscribe or request.unsubscribe or request.error is not None:
+            self._unsent.add(url)
+        if len(state.names) > NAMES_MAX:
+            raise WireError(f"more than {NAMES_MAX} names subscribed to of {url}")
+        return self._acknowledge(state, request)
+
+    def _new_state(self, request: DeltaRequest) -> TypeState:
+        if len(self._types) >= TYPES_MAX:
+            raise WireError(f"more than {TYPES_MAX} resource types on one stream")
+        if len(request.initial_versions) > NAMES_MAX:
+            raise WireError(f"more than {NAMES_MAX} initial resource versions")
+        return TypeState(
+            referred=request.type_url in _REFERRED,
+            target=(self._target or ResourceSet()).of_type(request.type_url),
+            # A first request without names asks for all resources, but only of these types.
+            wildcard=not request.subscribe and request.type_url in ROOTS,
+            has_responded=bool(request.initial_versions),
+        )
+
+    def _acknowledge(self, state: TypeState, request: DeltaRequest) -> XdsNack | None:
+        if not state.awaited or request.nonce != state.awaited:
+            return None
+        (names, removed), state.offered, state.awaited = state.offered, ((), ()), ""
+        if request.error is None:
+            state.refused.difference_update(names)
+            state.unaccepted.difference_update(names)
+            return None
+        state.refused.update(name for name in names if name in state.sent)
+        if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
+            state.halves += (names[middle:], names[:middle])
+        if request.type_url == LISTENER and len(names) == 1 and self._target is not None:
+            self._refused_listeners.add(state.sent.get(names[0], ""))
+            self.update(self._target)
+        return XdsNack(request.type_url, request.error, names + removed)
+
+    def get_timer(self) -> float | None:
+        """Returns when `poll` has to be called again even if nothing happens."""
+        return self._entrance_deadline
+
+    def poll(self, now: float) -> list[DeltaResponse]:
+        """Returns what can be sent now, in this order."""
+        target, unsent = self._target, self._unsent
+        if target is None:
+            return []
+        offers = [self._offer(url) for url in DESTINATIONS if url in unsent]
+        if self._entrances_may_go(target, now):
+            # A listener may take over the address of one that goes, so both are in one response.
+            offers += [self._offer(url, removals=True) for url in ENTRANCES if url in unsent]
+            if CLUSTER in unsent and all(self._settled(url) for url in ENTRANCES):
+                offers.append(self._offer(CLUSTER, removals=True))
+        # Envoy is told that resources of types that we do not know do not exist.
+        for url in sorted(unsent.difference(SENDING_ORDER)):
+            offers.append(self._offer(url, removals=True))
+        self._unsent = {url for url in unsent if self._types[url].has_more()}
+        return [response for response in offers if response is not None]
+
+    def _offer(self, type_url: str, *, removals: bool = False) -> DeltaResponse | None:
+        """Returns the next response of a type, which is then in flight, or None."""
+        state = self._types[type_url]
+        if state.awaited:
+            return None
+        # A listener may take over the address of a removed one, so such a response is not split.
+        is_whole = type_url == LISTENER and bool(state.missing)
+        owed = state.next_owed(is_whole=is_whole) or state.next_half()
+        gone = state.gone() if removals else []
+        if not owed and not gone and (state.has_responded or not state.wildcard):
+            return None
+        if type_url == CLUSTER:
+            self._expect_endpoints_again(owed, state)
+        self._last_nonce += 1
+        response = DeltaResponse(type_url, f"{self._last_nonce:08x}", tuple(owed), tuple(gone))
+        state.offer(response.nonce, owed, gone)
+        return response
+
+    def _expect_endpoints_again(self, clusters: list[XdsResource], state: TypeState) -> None:
+        """Envoy builds a changed cluster anew, and waits for its endpoints."""
+        endpoints = self._types.get(ENDPOINT)
+        if endpoints is None:
+            return
+        for cluster in clusters:
+            if cluster.name in state.sent:
+                endpoints.sent.pop(cluster.name, None)
+                endpoints.is_complete = False
+                self._unsent.add(ENDPOINT)
+
+    def _settled(self, type_url: str) -> bool:
+        """True if Envoy has accepted all that it should have of a type, or does not use the type."""
+        state = self._types.get(type_url)
+        if state is None:
+            return True
+        outdated = state.refused - state.unaccepted
+        return not (state.awaited or state.halves or outdated or state.owed())
+
+    def _entrances_may_go(self, target: ResourceSet, now: float) -> bool:
+        """True if Envoy has all destinations, or has taken too long, or if no entrance changes."""
+        entrances = [self._types[url] for url in ENTRANCES if url in self._unsent]
+        changing = any(state.missing or state.owed() for state in entrances)
+        deadline, self._entrance_deadline = self._entrance_deadline, None
+        if not changing or self._destinations_known(target):
+            return True
+        clusters = self._types[CLUSTER]
+        if any(name in clusters.target and name not in clusters.sent for name in clusters.deferred):
+            return False  # the next acknowledgement sends more of them
+        if deadline is None:
+            deadline = now + ENTRANCE_WAIT_S_MAX
+        if now >= deadline:
+            return True
+        self._entrance_deadline = deadline
+        return False
+
+    def _destinations_known(self, target: ResourceSet) -> bool:
+        clusters, endpoints = self._types.get(CLUSTER), self._types.get(ENDPOINT)
+        if clusters is None:
+            return True
+        for type_url in DESTINATIONS:
+            state = self._types.get(type_url)
+            is_changing = type_url in self._unsent
+            if state and (state.awaited or (is_changing and state.owed())):
+                return False
+        # Envoy may not have asked yet for the endpoints of a cluster that it has just got.
+        sent = endpoints.sent if endpoints else {}
+        return all(
+            sent.get(name) == resource.version
+            for name, resource in target.of_type(ENDPOINT).items()
+            if name in clusters.sent and name not in clusters.refused
+        )

@@ -1,0 +1,1 @@
+"""Consul's agent cache, which serves `?cached` and refreshes its entries in the background."""

@@ -1,0 +1,348 @@
+"""The agent's cache keeps responses of servers, and refreshes them (`agent/cache/cache.go`).
+
+An entry has the response to one request: a type of request with its datacenter, token and parameters. For
+most types, a blocking query stays open as long as somebody has asked within the last three days. A cached
+response is then as fresh as the connection to the servers. Other types keep a response until `max-age` or
+`must-revalidate` asks for a newer one. If a refresh fails, the old response stays. After several failures,
+the next attempt is delayed.
+
+A client cannot cause many refreshes by asking once. A response that has changed a few times without being
+asked for is forgotten, and nothing is stored for callers who may not read a service. If the cache has no
+capacity, the servers are asked each time (`cache_entries`).
+
+A response is given from memory only while its token has the permissions that it had when the response was
+fetched. Otherwise the servers are asked again, and check the token themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from proconsul.cluster.rate import RateLimiter
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
+from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.reads.agent_cache.entries import CacheEntries, CacheEntry, request_bytes
+from proconsul.reads.agent_cache.types import HEALTH_SERVICES, CacheType
+from proconsul.reads.views.health import HealthViews
+from proconsul.rpc.blocking import AHEAD_S
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import QueryT, ResponseT
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.clock import Rng
+from proconsul.util.defaults import QUERY_RETRY_S
+
+UNREAD_UPDATES_MAX = 3
+"""An entry is forgotten after so many new responses that nobody asked for."""
+BACKOFF_AFTER = 3
+"""After so many failed refreshes, the next one is delayed."""
+_NS = 1_000_000_000
+
+ResolveAuthorizer = Callable[[str], Awaitable[Authorizer | None]]
+"""Returns the present permissions of a token: the same object for the same permissions, None for an unknown
+token."""
+
+
+class CacheMeta(Struct, frozen=True):
+    """Whether a response came from the cache, and for how long it may be out of date (`age_s`)."""
+
+    hit: bool = False
+    age_s: float = 0.0
+    index: int = 0
+
+
+class CacheOptions(Struct, frozen=True):
+    """`cache.entry_fetch_rate` (fetches per second, None is unlimited) and `entry_fetch_max_burst`."""
+
+    fetch_rate: float | None = None
+    fetch_burst: int = 2
+
+
+class StaleOrDeadError(DomainError):
+    """The servers gave no first response within the time limit of the request."""
+
+    def __init__(self) -> None:
+        super().__init__("internal error: response type not correct")
+
+
+class Cache:
+    """`await get(type, request)`; background refreshes live in `scope`."""
+
+    def __init__(
+        self,
+        rpc: RpcCaller,
+        scope: TaskScope,
+        rng: Rng,
+        metrics: Metrics,
+        options: CacheOptions,
+        resolve: ResolveAuthorizer,
+        views: HealthViews | None = None,
+    ) -> None:
+        """The health of services gets entries only if `views` cannot serve it."""
+        self._rpc, self._scope, self._rng, self._metrics = rpc, scope, rng, metrics
+        self._resolve, self._views = resolve, views
+        self._options = options
+        self._entries = CacheEntries()
+        self._sweep: asyncio.TimerHandle | None = None
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def reconfigure(self, options: CacheOptions) -> None:
+        """Take over new limits, also for existing entries."""
+        if options != self._options:
+            self._options = options
+            for entry in self._entries:
+                entry.limiter = self._limiter()
+
+    async def get(
+        self, kind: CacheType[QueryT, ResponseT], request: QueryT
+    ) -> tuple[ResponseT, CacheMeta]:
+        """The response to `request`, from memory if it may be. Raises what the servers answered.
+
+        A `min_query_index` waits for a newer response, for `max_query_time_ns` at most (0: for ever). The
+        wait also ends if the rows change under the same index, and after `AHEAD_S` if the index is lower.
+        """
+        return await self._from_view(kind, request) or await self._from_entry(kind, request)
+
+    async def _from_view(self, kind: CacheType, request: Any) -> tuple[Any, CacheMeta] | None:
+        if self._views is None or kind is not HEALTH_SERVICES:
+            return None
+        found = await self._views.read_cached(request, await self._resolve(request.token))
+        if found is None:
+            return None
+        response, age_s = found
+        missed = "miss_block" if request.min_query_index else "miss_new"
+        outcome = missed if age_s is None else "hit"
+        self._metrics.incr(f"consul.cache.{kind.name}.{outcome}", 1)
+        return response, CacheMeta(age_s is not None, age_s or 0.0, response.index)
+
+    async def _from_entry(self, kind: CacheType, request: QueryOptions) -> tuple[Any, CacheMeta]:
+        key = kind.key(request)
+        loop = asyncio.get_running_loop()
+        wait_ns = request.max_query_time_ns
+        deadline = loop.time() + wait_ns / _NS if wait_ns > 0 else math.inf
+        revalidate, first = request.must_revalidate, True
+        awaited: CacheEntry | None = None
+        seen = None
+        while True:
+            authorizer = await self._resolve(request.token) if kind.depends_on_permissions else None
+            if authorizer is not None and not kind.may_read(authorizer, request):
+                return await self._uncached(kind, request, blocks=first)
+            entry = self._entries.get(key) or awaited  # which may have been forgotten meanwhile
+            if entry is not None and entry.valid and kind.depends_on_permissions:
+                # Only servers can resolve a token that is unknown here: another datacenter's, or none.
+                is_unresolved = authorizer is None and first
+                if is_unresolved or entry.authorizer is not authorizer:
+                    self._entries.remove(entry)
+                    entry = awaited = None
+            if entry is not None and self._satisfies(entry, request, revalidate, seen):
+                return entry.value, self._hit(entry, first)
+            if awaited is not None and awaited.error is not None:
+                raise awaited.error
+            if first:
+                missed = "miss_block" if request.min_query_index else "miss_new"
+                self._metrics.incr(f"consul.cache.{kind.name}.{missed}", 1)
+                first = False
+            entry = self._fetch(key, kind, request, authorizer)
+            if entry is None:
+                return await self._uncached(kind, request, blocks=seen is None)
+            awaited = entry
+            if entry.valid and kind.blocking:
+                seen = entry.value
+                if entry.index < request.min_query_index:
+                    deadline = min(deadline, loop.time() + AHEAD_S)
+            entry.waiting += 1
+            try:
+                async with asyncio.timeout_at(None if deadline == math.inf else deadline):
+                    await entry.changed.wait()
+            except TimeoutError:
+                return await self._unchanged(entry, kind, request, authorizer)
+            finally:
+                entry.waiting -= 1
+            revalidate = False
+
+    async def _unchanged(
+        self, entry: CacheEntry, kind: CacheType, request: Any, authorizer: Authorizer | None
+    ) -> tuple[Any, CacheMeta]:
+        """The response when nothing newer came in time. The wait began with `authorizer`."""
+        if entry.value is None:
+            raise StaleOrDeadError from None
+        if kind.depends_on_permissions and await self._resolve(request.token) is not authorizer:
+            return await self._uncached(kind, request, blocks=False)
+        return entry.value, CacheMeta(index=entry.index)
+
+    async def _uncached(
+        self, kind: CacheType, request: Any, *, blocks: bool
+    ) -> tuple[Any, CacheMeta]:
+        """Asks the servers, and does not cache the response."""
+        if not blocks:
+            request = msgspec.structs.replace(request, min_query_index=0)
+        value, index = await self._query(kind, request)
+        return value, CacheMeta(index=index)
+
+    # -- one response
+
+    @staticmethod
+    def _satisfies(entry: CacheEntry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
+        """Returns True if the entry satisfies the request. `seen` is its value before the caller's wait."""
+        kind = entry.kind
+        if not entry.valid:
+            return False
+        if kind.blocking and 0 < entry.index <= request.min_query_index:
+            return seen is not None and _differ(seen, entry.value)
+        if kind.refresh:
+            return True
+        age = asyncio.get_running_loop().time() - (entry.fetched_at or 0.0)
+        return not revalidate and not 0 < request.max_age_ns < age * _NS
+
+    def _hit(self, entry: CacheEntry, first: bool) -> CacheMeta:
+        now = asyncio.get_running_loop().time()
+        if first:
+            self._metrics.incr(f"consul.cache.{entry.kind.name}.hit", 1)
+        since = entry.lost_contact_at if entry.kind.refresh else entry.fetched_at
+        entry.expires_at = now + entry.kind.ttl_s
+        self._entries.touch(entry)
+        return CacheMeta(first, 0.0 if since is None else now - since, entry.index)
+
+    # -- fetching
+
+    def _limiter(self) -> RateLimiter | None:
+        rate = self._options.fetch_rate
+        return None if rate is None else RateLimiter(rate, self._options.fetch_burst)
+
+    def _fetch(
+        self, key: Hashable, kind: CacheType, request: Any, authorizer: Authorizer | None
+    ) -> CacheEntry | None:
+        """Starts to fetch the entry, unless that is in flight. Its `changed` is set when it is done.
+
+        Returns None if there is no capacity for another entry.
+        """
+        entry = self._entries.get(key)
+        if entry is None:
+            entry = CacheEntry(key, kind, client.get(), self._limiter(), authorizer)
+            entry.request_size = request_bytes(request)
+            entry.expires_at = asyncio.get_running_loop().time() + kind.ttl_s
+            if not self._entries.add(entry):
+                return None
+            self._sweep_at(entry.expires_at)
+            self._metrics.gauge("consul.cache.entries_count", len(self._entries))
+        if not entry.fetching:
+            entry.fetching = True
+            if entry.task is not None:
+                entry.task.cancel()  # it only waits for the time of its next refresh
+            following = throttle(self._follow(entry, request))
+            entry.task = self._scope.spawn(f"cache {kind.name}", following)
+        return entry
+
+    async def _follow(self, entry: CacheEntry, request: Any) -> None:
+        """Fetch once, or refresh for as long as the entry lives."""
+        while True:
+            entry.fetching = True
+            await self._fetch_once(entry, request)
+            # Otherwise these rows would be served once the token has its former permissions again.
+            is_mislabelled = (
+                entry.kind.depends_on_permissions
+                and entry.error is None
+                and await self._resolve(request.token) is not entry.authorizer
+            )
+            entry.fetching = False
+            changed, entry.changed = entry.changed, asyncio.Event()
+            changed.set()
+            if is_mislabelled or not self._should_keep(entry):
+                self._entries.remove(entry)
+                return
+            if not entry.kind.refresh:
+                return
+            if (delay := self._backoff_s(entry.failures)) > 0:
+                await asyncio.sleep(delay)
+
+    @staticmethod
+    def _should_keep(entry: CacheEntry) -> bool:
+        """Whether an entry is kept after it was fetched."""
+        if (error := entry.error) is not None:
+            return entry.valid and not (is_permission_denied(error) or ACL_NOT_FOUND in str(error))
+        entry.unread_updates = 0 if entry.waiting else entry.unread_updates + 1
+        return entry.unread_updates < UNREAD_UPDATES_MAX
+
+    async def _fetch_once(self, entry: CacheEntry, request: Any) -> None:
+        kind, loop = entry.kind, asyncio.get_running_loop()
+        try:
+            if entry.limiter is not None:
+                await entry.limiter.wait()
+            value, index = await self._query_entry(entry, request)
+        except Exception as error:  # noqa: BLE001 - raised again for the callers
+            entry.error = error
+            entry.failures += 1
+            if kind.refresh and entry.lost_contact_at is None:
+                entry.lost_contact_at = loop.time()
+            self._count(kind, "fetch_error")
+        else:
+            entry.error = None
+            entry.failures = 0 if index > 0 else entry.failures + 1
+            entry.lost_contact_at = None
+            self._entries.store(entry, value)
+            entry.index, entry.valid = max(index, 1), True
+            entry.fetched_at = loop.time()
+            self._count(kind, "fetch_success")
+
+    async def _query_entry(self, entry: CacheEntry, request: Any) -> tuple[Any, int]:
+        """The servers' response and its index (0: it has none)."""
+        kind = entry.kind
+        changes: dict[str, Any] = {"allow_stale": True} if kind.allow_stale else {}
+        if kind.blocking:
+            # After a failure, the same index may stand for the data of a restored backup.
+            changes["min_query_index"] = entry.index if entry.error is None else 0
+            changes["max_query_time_ns"] = int(kind.query_timeout_s * _NS)
+        request = msgspec.structs.replace(request, **changes) if changes else request
+        return await self._query(kind, request)
+
+    async def _query(self, kind: CacheType, request: Any) -> tuple[Any, int]:
+        value = await self._rpc(kind.method, request)
+        return value, value.index if isinstance(value, QueryMeta) else 0
+
+    def _count(self, kind: CacheType, what: str) -> None:
+        self._metrics.incr(f"consul.cache.{what}", 1)
+        self._metrics.incr(f"consul.cache.{kind.name}.{what}", 1)
+
+    def _backoff_s(self, failures: int) -> float:
+        if failures <= BACKOFF_AFTER:
+            return 0.0
+        return self._rng.uniform(QUERY_RETRY_S / 2, QUERY_RETRY_S)
+
+    # -- the end of entries
+
+    def _sweep_at(self, when: float) -> None:
+        if self._sweep is None:
+            self._sweep = asyncio.get_running_loop().call_at(when, self._expire)
+
+    def _expire(self) -> None:
+        self._sweep = None
+        now = asyncio.get_running_loop().time()
+        for entry in [entry for entry in self._entries if entry.expires_at <= now]:
+            self._metrics.incr("consul.cache.evict_expired", 1)
+            self._entries.remove(entry)
+        self._metrics.gauge("consul.cache.entries_count", len(self._entries))
+        if self._entries:
+            self._sweep_at(min(entry.expires_at for entry in self._entries))
+
+    def close(self) -> None:
+        """Forget everything; tasks end with their scope."""
+        if self._sweep is not None:
+            self._sweep.cancel()
+        self._entries.clear()
+
+
+def _differ(old: QueryMeta, new: QueryMeta) -> bool:
+    """Returns True if two responses have different rows."""
+    names = set(new.__struct_fields__) - set(QueryMeta.__struct_fields__)
+    return old is not new and any(getattr(old, name) != getattr(new, name) for name in names)

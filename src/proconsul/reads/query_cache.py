@@ -1,0 +1,81 @@
+"""Evaluates equal queries once per commit, however many callers send them.
+
+If one write wakes many blocking queries, they cost one evaluation. All callers get the same objects, so
+`runtime.encoder` cheaply recognises rows that it has already encoded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
+
+from proconsul.acl.filtering import AclFilter
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import encode
+from proconsul.domain.options import QueryOptions
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
+from proconsul.util.steps import Steps
+
+ScanResult: TypeAlias = QueryResult[dict[str, Any]]
+"""Its value has the fields of the response."""
+Scan: TypeAlias = Callable[[AclFilter], ScanResult | Steps[ScanResult]]
+"""Each evaluation gets a new filter for the caller."""
+
+ENTRIES_MAX = 512
+"""How many results are cached between two commits."""
+ROWS_MAX = 250_000
+"""The limit for all results together. Some rows are built for each query, at half a kilobyte each."""
+REQUEST_BYTES_MAX = 4096
+"""Larger requests are not cached, since anybody may send them. This is their encoded size."""
+
+
+class QueryCache:
+    """The queries that were evaluated since the last commit, or are in flight."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._version = -1
+        self._flights: dict[tuple[str, Authorizer, bool, bytes], SingleFlight[ScanResult]] = {}
+        self._rows = 0
+
+    def __len__(self) -> int:
+        return len(self._flights)
+
+    def get(
+        self, method: str, request: QueryOptions, authorizer: Authorizer, query: Scan
+    ) -> SingleFlight[ScanResult]:
+        """Returns an evaluation of `query` on the present state or a later one. Awaiting it starts it."""
+        if self._version != self._store.version:
+            self._clear()
+        encoded = encode(replace(request, token="", min_query_index=0, max_query_time_ns=0))
+        acl = AclFilter(authorizer, request.token)
+        key = method, authorizer, acl.reports, encoded  # another authorizer may see other rows
+        if (flight := self._flights.get(key)) is None:
+            if len(self._flights) >= ENTRIES_MAX or self._rows > ROWS_MAX:
+                self._clear()
+            flight = SingleFlight.of_steps(partial(self._evaluate, query, acl))
+            if len(encoded) <= REQUEST_BYTES_MAX:
+                self._flights[key] = flight
+        return flight
+
+    def _clear(self) -> None:
+        self._flights, self._rows, self._version = {}, 0, self._store.version
+
+    def _evaluate(self, query: Scan, acl: AclFilter) -> Steps[ScanResult]:
+        result = query(acl)
+        if isinstance(result, Generator):
+            result = yield from result
+        self._rows += sum(map(_count_rows, result.value.values()))
+        return result
+
+
+def _count_rows(field: object) -> int:
+    """Returns the number of rows in a list, a map, or a struct such as `NodeServices`."""
+    parts = astuple(field) if isinstance(field, Struct) else (field,)
+    return sum(len(part) for part in parts if isinstance(part, (list, dict, tuple)))

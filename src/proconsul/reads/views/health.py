@@ -1,0 +1,282 @@
+"""Serves `Health.ServiceNodes` from materialized views, as Consul's `agent/rpcclient/health` does.
+
+Whenever a view cannot give the response, the request becomes an ordinary RPC. All errors therefore come from
+the servers, and a missing view never looks like a service without instances.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.domain.acl.authorizer import NOBODY, Authorizer
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.subscriptions import VIEWS_MAX
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.reads.views.channel import SendToServer, ViewChannel
+from proconsul.reads.views.view import View, ViewKey, ViewVersion
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, wait_s
+from proconsul.rpc.dependencies import current
+from proconsul.rpc.filters import load_filter
+from proconsul.runtime.budget import ByteBudget
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scope import TaskScope
+from proconsul.state.catalog.results import has_meta, has_tags
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import filter_rows
+from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
+
+BYTES_MAX = 64 << 20
+"""The encoded size of all rows. They need about three times as much memory."""
+DATACENTERS_MAX = 64
+KEY_CHARS_MAX = 200
+"""The limit for the datacenter, the service and the token together."""
+SWEEP_S, IDLE_S, SHORT_IDLE_S = 10.0, 1200.0, 60.0
+"""An unread view expires after `IDLE_S`. The short time applies if it is empty, or capacity is scarce."""
+SNAPSHOT_S, WATCH_SNAPSHOT_S = 1.0, 5.0
+"""How long a read waits for the first rows of its view, and how long a blocking query does."""
+FAILURES_MAX = 2
+"""A blocking query waits for its view until so many attempts to open a channel have failed."""
+_LIMITS, _RNG = BlockingLimits(), random.Random()
+
+
+class ViewResponse(c.IndexedCheckServiceNodes, frozen=True, gc=False):
+    """A response that was made from a view."""
+
+    BACKEND = b"streaming"
+
+
+class HealthViews:
+    """All views of a client agent. Their tasks run in `scope`."""
+
+    def __init__(
+        self,
+        datacenter: str,
+        send: SendToServer,
+        fetch: Callable[[ServiceSpecificRequest], Awaitable[c.IndexedCheckServiceNodes]],
+        scope: TaskScope,
+        limits: BlockingLimits = _LIMITS,
+    ) -> None:
+        """`fetch(request)` makes the ordinary RPC."""
+        self._datacenter, self._send, self._fetch = datacenter, send, fetch
+        self._scope, self._limits = scope, limits
+        self._channels: dict[str, ViewChannel] = {}
+        self._memory = ByteBudget[View](BYTES_MAX)
+        self._sweeping: asyncio.Task[None] | None = None
+
+    @property
+    def count(self) -> int:
+        """The number of views."""
+        return sum(len(channel.views) for channel in self._channels.values())
+
+    def contact(self, datacenter: str) -> tuple[bool, int] | None:
+        """Returns whether a leader is known and the age in nanoseconds, or None if views are not current."""
+        channel = self._channels.get(datacenter or self._datacenter)
+        return None if channel is None else channel.contact()
+
+    def try_read(self, request: ServiceSpecificRequest) -> ViewResponse | None:
+        """Returns the response to a stale read if a current view has it, and notes its dependencies."""
+        if request.min_query_index or (found := self._view_for(request)) is None:
+            return None
+        response = run_synchronously(_respond(request, *found))
+        if response is None or response is WOULD_WAIT:
+            return None
+        if (dependencies := current()) is not None:
+            dependencies.read(ViewVersion(found[1], found[1].serial), response.index)
+            dependencies.called(methods.HEALTH_SERVICE_NODES, request, NOBODY)
+        return response
+
+    async def read(self, request: ServiceSpecificRequest) -> c.IndexedCheckServiceNodes:
+        """Returns the response to any request, which may block. Raises the errors of `fetch`."""
+        if (found := self._view_for(request)) is None:
+            return await self._fetch(request)
+        if request.min_query_index:
+            return await self._watch(request, *found)
+        await _first_rows(*found)
+        return await _respond(request, *found) or await self._fetch(request)
+
+    async def read_cached(
+        self, request: ServiceSpecificRequest, authorizer: Authorizer | None
+    ) -> tuple[c.IndexedCheckServiceNodes, float | None] | None:
+        """Serves `?cached`, also during an outage if the token still has the permissions `authorizer`.
+
+        Returns the response and its `Age` in seconds, which is None for a miss. Returns None without a view.
+        """
+        request = replace(request, allow_stale=True)
+        if (found := self._view_for(request)) is None:
+            return None
+        channel, view = found
+        is_hit = view.rows is not None and view.index > request.min_query_index
+        await _first_rows(channel, view)
+        if view.is_live and channel.contact() is not None:
+            view.authorizer = authorizer
+            if view.index <= request.min_query_index:
+                return await self._watch(request, channel, view), None
+            age_s = 0.0 if channel.known_leader else channel.age_ns(view) / 1e9
+            response = await _respond(request, channel, view)
+        elif is_hit and authorizer is not None and view.authorizer is authorizer:
+            age_ns = channel.age_ns(view)
+            response, age_s = await _select(request, view, (False, age_ns)), age_ns / 1e9
+        else:
+            return None
+        return None if response is None else (response, age_s if is_hit else None)
+
+    async def read_during_outage(
+        self, request: ServiceSpecificRequest, max_age_ns: int
+    ) -> ViewResponse | None:
+        """Returns the last rows of a view that has lost its server, or None. It waits for no server."""
+        if (found := self._view_for(request)) is None:
+            return None
+        channel, view = found
+        is_current, age_ns = view.is_live and channel.contact() is not None, channel.age_ns(view)
+        if is_current or age_ns > max_age_ns or (channel.is_refused and not channel.lacks_leader):
+            return None
+        return await _select(replace(request, with_failover=False), view, (False, age_ns))
+
+    async def _watch(
+        self, request: ServiceSpecificRequest, channel: ViewChannel, view: View
+    ) -> c.IndexedCheckServiceNodes:
+        """Serves a blocking query. A view never responds with an index below the caller's."""
+        clock, known = asyncio.get_running_loop().time, request.min_query_index
+        timeout_s = wait_s(request.max_query_time_ns, self._limits, _RNG)
+        began, failures = clock(), channel.failures
+        seen: list[c.CheckServiceNode] | None = None  # the rows at the caller's index
+        channel.prefers_leader |= not request.allow_stale
+        if request.filter:  # its errors come before the wait
+            await self.read(replace(request, min_query_index=0, allow_stale=True))
+        while not view.is_refused and not channel.is_refused:
+            deadline, failures = began + timeout_s, min(failures, channel.failures)
+            if not view.is_live:
+                seen = view.rows if seen is None and view.index == known else seen
+                if view.rows is None:
+                    deadline = min(deadline, began + WATCH_SNAPSHOT_S)
+                if channel.failures >= failures + FAILURES_MAX:
+                    break
+            elif not request.allow_stale and (
+                not channel.known_leader or (seen is None and view.index > known)
+            ):
+                break  # the query would not wait, so it must see all writes that came before it
+            elif view.index < known:
+                deadline = min(deadline, began + AHEAD_S)  # the view's server may lag
+            else:
+                seen = view.rows if seen is None else seen
+                if view.index > known or view.rows != seen or clock() >= deadline:
+                    if (response := await _respond(request, channel, view)) is not None:
+                        return response
+                    break
+            if clock() >= deadline:
+                break
+            await view.wait(deadline)
+        left_s = began + timeout_s - clock()
+        # The same index may have other rows now. But a server that lags must get time to catch up.
+        if (seen is not None and view.index >= known) or left_s <= 0:
+            request = replace(request, min_query_index=0)
+        elif clock() - began >= AHEAD_S / 2:
+            request = replace(request, max_query_time_ns=int(left_s * 1e9) + 1)
+        return await self._fetch(request)
+
+    def _view_for(self, request: ServiceSpecificRequest) -> tuple[ViewChannel, View] | None:
+        """Returns the view for a request, and subscribes if necessary; None if no view can serve it."""
+        if not _is_eligible(request):
+            return None
+        datacenter = request.datacenter or self._datacenter
+        key = ViewKey(request.service_name, request.connect, request.token)
+        channel = self._channels.get(datacenter)
+        if channel is not None and (view := channel.views.get(key)) is not None:
+            view.idle_s = 0.0
+            return channel, view
+        if len(datacenter + key.service + key.token) > KEY_CHARS_MAX or self.count >= VIEWS_MAX:
+            return None
+        channel = channel or self._open(datacenter)
+        return None if channel is None or channel.is_refused else (channel, channel.add(key))
+
+    def _open(self, datacenter: str) -> ViewChannel | None:
+        if len(self._channels) >= DATACENTERS_MAX or self._scope.closed:
+            return None
+        channel = self._channels[datacenter] = ViewChannel(datacenter, self._send, self._memory)
+
+        async def feed() -> None:
+            await channel.run()
+            del self._channels[datacenter]
+
+        # In a context of their own, because these tasks belong to no request.
+        supervise = self._scope.supervise
+        _ = Context().run(supervise, "views", feed)
+        self._sweeping = self._sweeping or Context().run(supervise, "unused views", self._sweep)
+        return channel
+
+    async def _sweep(self) -> None:
+        while True:
+            await asyncio.sleep(SWEEP_S)
+            is_scarce = max(self.count / VIEWS_MAX, self._memory.total / BYTES_MAX) > 0.75
+            for channel in self._channels.values():
+                for view in list(channel.views.values()):
+                    view.idle_s = 0.0 if view.waiters else view.idle_s + SWEEP_S
+                    limit_s = IDLE_S if view.rows and not is_scarce else SHORT_IDLE_S
+                    if view.is_refused or view.idle_s > limit_s:
+                        channel.remove(view)
+
+
+def _is_eligible(request: ServiceSpecificRequest) -> bool:
+    """Returns False if the request needs the leader, or more than the instances of a local service."""
+    may_lag = not request.with_failover if request.min_query_index else request.allow_stale
+    return may_lag and not (
+        request.require_consistent
+        or request.ingress
+        or request.source.node
+        or request.merge_central_config
+        or request.peer_name
+    )
+
+
+async def _first_rows(channel: ViewChannel, view: View) -> None:
+    if not (view.is_live or view.is_refused or channel.failures):
+        await view.wait(asyncio.get_running_loop().time() + SNAPSHOT_S)
+
+
+async def _respond(
+    request: ServiceSpecificRequest, channel: ViewChannel, view: View
+) -> ViewResponse | None:
+    """Returns None unless the view is current enough for the request."""
+    contact = channel.contact()
+    if contact is None or not view.is_live or 0 < request.max_stale_duration_ns < contact[1]:
+        return None
+    return await _select(request, view, contact)
+
+
+async def _select(
+    request: ServiceSpecificRequest, view: View, contact: tuple[bool, int]
+) -> ViewResponse | None:
+    """Returns the rows that a request wants, or None if a server has to add an error or a failover."""
+    rows, index, is_filtered = view.rows, view.index, view.is_filtered
+    if rows is None:
+        return None
+    tags, meta = frozenset(map(go_lower, request.wanted_tags())), request.node_meta_filters
+
+    def matches(row: c.CheckServiceNode) -> bool:
+        return has_tags(row.service.tags, tags) and has_meta(row.node.meta, meta)
+
+    if tags or meta:
+        rows = await run_steps(filter_rows(rows, matches))
+    if request.filter:
+        try:
+            wanted = await load_filter(request.filter, c.CheckServiceNode)
+            rows = await run_steps(wanted.select(rows))
+        except ProconsulError:
+            return None
+    if request.with_failover and not any(row.is_passing for row in rows):
+        return None
+    return ViewResponse(
+        nodes=rows,
+        index=index,
+        is_filtered=is_filtered or UNSET,
+        known_leader=contact[0],
+        last_contact_ns=contact[1],
+    )

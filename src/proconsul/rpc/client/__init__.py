@@ -1,0 +1,1 @@
+"""Opens and pools the connections to servers."""

@@ -1,0 +1,1 @@
+"""Chooses another server, or fails fast, when a server or a datacenter does not respond."""

@@ -1,0 +1,1 @@
+"""Accepts connections on the server port, and reads their requests."""

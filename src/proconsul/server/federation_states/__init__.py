@@ -1,1 +1,0 @@
-"""The lists of each datacenter's gateways, and this server's part in the federation."""

@@ -1,0 +1,160 @@
+"""Recognises the cluster that answers as the primary datacenter (ADR 17).
+
+Consul has no cluster ID that always exists, so the fingerprint consists of values that a snapshot keeps and
+a new cluster generates anew. It protects against accidents. It does not authenticate the primary.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl.types import ID_SECRET, ACLToken
+from proconsul.domain.base import bytes_of, prepared
+from proconsul.domain.errors import ACL_DISABLED, CONNECT_DISABLED
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.state.store import Store
+from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.errors import ProconsulError
+from proconsul.wire.gotime import decode_time
+
+ROW_ID = "proconsul:primary-fingerprint"
+"""The fingerprint is a row among the CA provider's states, which Consul stores without interpreting it."""
+_ROOTS_MAX = 128
+
+
+class Fingerprint(Struct, frozen=True):
+    """Identifies a cluster. A field is empty if the cluster lacks the feature."""
+
+    cluster_id: str = ""
+    root_ids: tuple[str, ...] = ()
+    """The CA's roots. They are needed as well, because the configuration can fix `cluster_id`."""
+    acls_created_ns: int = 0
+    """When the anonymous token was created."""
+    fallback_ids: tuple[str, ...] = ()
+    """Without a CA and ACLs: the server IDs and the newest config entry, once there was an entry."""
+
+    @property
+    def is_strong(self) -> bool:
+        """True if the cluster has a CA or ACLs."""
+        return bool(self.root_ids or self.acls_created_ns)
+
+    def mismatch(self, seen: Fingerprint) -> str:
+        """Returns why `seen` is another cluster, or "" if it is this one."""
+        if self.cluster_id and seen.cluster_id not in ("", self.cluster_id):
+            return f"its trust domain is {seen.cluster_id}.consul, not {self.cluster_id}.consul"
+        if self.acls_created_ns and seen.acls_created_ns:
+            is_same = self.acls_created_ns == seen.acls_created_ns
+            return "" if is_same else "its ACL system was created at another time"
+        if self.root_ids:
+            is_same = bool(set(self.root_ids) & set(seen.root_ids))
+            return "" if is_same else "it has none of the known CA roots"
+        if self.acls_created_ns:
+            return "it does not have the known ACL system"
+        if self.fallback_ids and not set(self.fallback_ids) & set(seen.fallback_ids):
+            return "it lacks the known config entries"
+        return ""
+
+    def updated(self, seen: Fingerprint) -> Fingerprint:
+        """Adds a later view of the same cluster. Old roots stay, since a restore can bring them back."""
+        return Fingerprint(
+            seen.cluster_id or self.cluster_id,
+            tuple(dict.fromkeys(self.root_ids + seen.root_ids))[-_ROOTS_MAX:],
+            seen.acls_created_ns or self.acls_created_ns,
+            () if seen.is_strong else seen.fallback_ids,
+        )
+
+    def command(self) -> ca.CARequest:
+        """Returns the Raft command that stores this fingerprint."""
+        row = ca.CAConsulProviderState(id=ROW_ID, root_cert=msgspec.json.encode(self).decode())
+        return ca.CARequest(op=ca.CA_SET_PROVIDER_STATE, provider_state=row)
+
+
+def stored_fingerprint(store: Store) -> Fingerprint:
+    """Returns the cluster that this datacenter follows. Until one is stored, its own data identify it."""
+    if row := store.connect.provider_state(ROW_ID):
+        return msgspec.json.decode(row.root_cert, type=prepared(Fingerprint))
+    if active := store.connect.active_root().value:
+        return Fingerprint(active.external_trust_domain.split(".")[0], (active.id,))
+    anonymous = store.acl.token_by_secret(ANONYMOUS_SECRET).value
+    return Fingerprint(acls_created_ns=_created_ns(anonymous))
+
+
+def federation_fingerprint(store: Store) -> Fingerprint:
+    """Returns the part of the fingerprint that a promotion keeps. It replaces the roots and the servers."""
+    known = stored_fingerprint(store)
+    if store.connect.provider_state(ROW_ID):
+        return Fingerprint(known.cluster_id, acls_created_ns=known.acls_created_ns)
+    anonymous = store.acl.token_by_secret(ANONYMOUS_SECRET).value
+    return Fingerprint(known.cluster_id, acls_created_ns=_created_ns(anonymous))
+
+
+async def fetch_fingerprint(read: RpcCaller, known: Fingerprint, token: str) -> Fingerprint:
+    """Returns the primary's fingerprint, comparable with `known`. Raises `ProconsulError`, `TimeoutError`.
+
+    The CA and the ACLs are read without `token`, which a new cluster would not know.
+    """
+    roots, anonymous = await gather_in_order(
+        unless_disabled(read, methods.CONNECT_CA_ROOTS, DCSpecificRequest()),
+        unless_disabled(
+            read,
+            methods.ACL_TOKEN_READ,
+            r.ACLTokenGetRequest(token_id=ANONYMOUS_SECRET, token_id_type=ID_SECRET),
+        ),
+    )
+    roots = roots or ca.IndexedCARoots()
+    seen = Fingerprint(
+        roots.trust_domain.split(".")[0],
+        tuple(root.id for root in roots.roots or ()),
+        _created_ns(anonymous and anonymous.token),
+    )
+    if seen.is_strong and not known.fallback_ids:
+        return seen
+    return msgspec.structs.replace(seen, fallback_ids=await _fallback_ids(read, token))
+
+
+async def _fallback_ids(read: RpcCaller, token: str) -> tuple[str, ...]:
+    listed = await read(methods.CONFIG_ENTRY_LIST_ALL, DCSpecificRequest(token=token))
+    if listed.index <= 1:  # No entry was ever written.
+        return ()
+    raft = await read(methods.OPERATOR_RAFT_GET_CONFIGURATION, DCSpecificRequest(token=token))
+    newest = sorted(listed.entries, key=lambda entry: entry.create_index)[-1:]
+    return (
+        *sorted(server.id for server in raft.servers or ()),
+        *(ascii((entry.kind, entry.name, entry.create_index)) for entry in newest),
+    )
+
+
+def _created_ns(token: ACLToken | None) -> int:
+    """Returns 0 without a token, and for one from before Consul 1.4, which has Go's zero time."""
+    return max(0, decode_time(bytes_of(token.raw_create_time))) if token else 0
+
+
+async def unless_disabled(
+    read: RpcCaller, method: Method[QueryT, ResponseT], request: QueryT
+) -> ResponseT | None:
+    """Returns the response, or None if the primary has the mesh or ACLs switched off."""
+    try:
+        return await read(method, request)
+    except ProconsulError as error:
+        if ACL_DISABLED in str(error) or CONNECT_DISABLED in str(error):
+            return None
+        raise
+
+
+async def gather_in_order(*calls: Awaitable[Any]) -> list[Any]:
+    """Awaits all calls concurrently. If several fail, raises the error of the first in the list."""
+    results = await asyncio.gather(*calls, return_exceptions=True)  # noqa: TID251 - it waits for all
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return results

@@ -1,0 +1,156 @@
+"""The handshakes and the detectors of `migrate check`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uvloop
+
+from proconsul.cli.client import Client
+from proconsul.cli.main import main
+from proconsul.cli.migrate.differences import check_differences
+from proconsul.cli.migrate.findings import Findings, Member
+from proconsul.cli.migrate.handshakes import check_handshakes
+from proconsul.domain.acl import types as t
+from proconsul.domain.catalog import types as c
+from proconsul.domain.mesh.ca.types import CAConfiguration
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES
+from proconsul.testing.certs import TestAuthority
+from proconsul.testing.ports import free_port
+from tests.support.issuer_support import Issuer
+
+
+def _with_rows(findings: Findings, table: Any, **rows: Any) -> None:
+    findings.store.tables.rows[table.record] = rows
+
+
+@pytest.mark.parametrize(("name", "refused"), [("127.0.0.1", 0), ("other.example", 4)])
+def test_issuers_kubernetes_and_vault_must_pass_a_handshake(
+    tmp_path: Path, name: str, refused: int
+) -> None:
+    files, findings, peer = TestAuthority(tmp_path).issue("peer", [name]), Findings(), Issuer()
+    context, ca = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), Path(files.ca).read_text()
+    context.load_cert_chain(files.certificate, files.key)
+    url = f"https://127.0.0.1:{(port := free_port())}"
+    peer.documents |= {
+        "/.well-known/openid-configuration": {"issuer": url, "jwks_uri": f"{url}/keys"},
+        "/apis/authentication.k8s.io/v1/tokenreviews": {"status": {}},
+        "/v1/auth/token/lookup-self": {},
+    }
+    _with_rows(
+        findings,
+        AUTH_METHODS,
+        a=t.ACLAuthMethod(
+            name="a", type="jwt", config={"JWKSURL": f"{url}/keys", "JWKSCACert": ca}
+        ),
+        b=t.ACLAuthMethod(
+            name="b", type="jwt", config={"OIDCDiscoveryURL": url, "OIDCDiscoveryCACert": ca}
+        ),
+        c=t.ACLAuthMethod(
+            name="c",
+            type="kubernetes",
+            config={"Host": url, "CACert": ca, "ServiceAccountJWT": peer.sign()},
+        ),
+    )
+    vault = {"Address": url, "Token": "secret", "CAFile": files.ca, "IntermediatePKIPath": "i"}
+    findings.store.tables.ca_config[""] = CAConfiguration(provider="vault", config=vault)
+
+    async def run() -> None:
+        async with await asyncio.start_server(peer.respond, "127.0.0.1", port, ssl=context):
+            await check_handshakes(findings)
+
+    uvloop.run(run())
+    assert len(findings.obstacles) == refused, findings.obstacles
+    assert all("certificate" in text for text in findings.obstacles)
+
+
+@pytest.mark.parametrize(("is_expired", "verdict"), [(False, "incomplete"), (True, "unsafe")])
+def test_an_unreachable_server_or_an_expired_certificate_is_not_safe(
+    tmp_path: Path, is_expired: bool, verdict: str
+) -> None:
+    files = TestAuthority(tmp_path).server("s", "dc1", expired=is_expired)
+    findings = Findings([Member("s", "1.16.4", "server", "dc1", ("127.0.0.1", free_port()))])
+    settings = (
+        f'ca_file = "{files.ca}" cert_file = "{files.certificate}" key_file = "{files.key}"'
+        " verify_incoming = true verify_outgoing = true"
+    )
+    findings.check_configuration([], ["-bind=127.0.0.1", "-hcl", settings], {})
+    uvloop.run(check_handshakes(findings))
+    assert findings.verdict == verdict
+
+
+def test_the_warnings_of_validate_are_passed_on() -> None:
+    findings = Findings()
+    findings.check_configuration([], ["-bind=127.0.0.1", "-bootstrap-expect=2"], {"server": True})
+    assert "bootstrap_expect = 2" in str(findings.warnings)
+
+
+def test_an_empty_cluster_notices_no_difference() -> None:
+    findings = Findings()
+    findings.check_configuration([], ["-bind=127.0.0.1"], {})
+    check_differences(findings)
+    assert findings.config
+    assert findings.differences == {}
+
+
+def test_differences_name_the_objects_that_they_affect() -> None:
+    findings = Findings()
+    findings.check_configuration([], ["-bind=127.0.0.1", "-ui"], {})
+    tables = findings.store.tables
+    tables.services["n"] = {
+        "edge": c.NodeService(kind=c.MESH_GATEWAY, id="edge", service="edge", address="gw.example"),
+        "other": c.NodeService(id="other", service="Edge"),
+    }
+    match = kinds.ServiceRouteMatch(http=kinds.ServiceRouteHTTPMatch(path_regex="("))
+    tables.config_entries["service-router", "web"] = kinds.ServiceRouterConfigEntry(
+        name="web", routes=[kinds.ServiceRoute(match=match)]
+    )
+    _with_rows(
+        findings,
+        POLICIES,
+        a=t.ACLPolicy(name="loud", rules='key "" { policy = "DENY" }'),
+        b=t.ACLPolicy(name="plain", rules='acl = "read"'),
+    )
+    _with_rows(
+        findings, AUTH_METHODS, m=t.ACLAuthMethod(name="m", type="jwt", config=Issuer().config())
+    )
+    _with_rows(
+        findings,
+        BINDING_RULES,
+        r=t.ACLBindingRule(id="r", auth_method="m", selector="unknown == 1"),
+    )
+    check_differences(findings)
+    found = {" ".join(title.split()[:3]): names for title, names in findings.differences.items()}
+    assert found["Registering a mesh"] == found["A host name"] == ["service/edge on n"]
+    assert found["A write needs"] == ["service/Edge", "service/edge"]
+    assert found["Levels in capitals"] == ["policy/loud"]
+    assert found["A route with"] == ["service-router/web"]
+    assert found["The web interface"] == ["setting ui_config.enabled"]
+    assert "binding rule r" in str(findings.obstacles)
+
+
+@pytest.mark.parametrize(
+    ("has_mesh", "setting", "warns"),
+    [(False, "", True), (False, "enabled = false", False), (True, "", False)],
+)
+def test_an_agent_that_would_turn_the_mesh_on_gets_a_warning(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    has_mesh: bool,
+    setting: str,
+    warns: bool,
+) -> None:
+    agent = {
+        "Config": {"Datacenter": "dc1", "NodeName": "a", "Server": False},
+        "DebugConfig": {"DataDir": "", "BindAddr": "127.0.0.1", "ConnectEnabled": has_mesh},
+        "Stats": {},
+    }
+    monkeypatch.setattr(Client, "get", lambda *_: agent)
+    main(["migrate", "check", "-agent-only", "-format=json", "--", f"-hcl=connect {{ {setting} }}"])
+    assert ("connect.enabled" in str(json.loads(capsys.readouterr().out)["Warnings"])) == warns

@@ -1,0 +1,72 @@
+"""The decoding of long responses from other servers."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog import types as c
+from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.kv import types as kv
+from proconsul.testing.durations import assert_brief
+from proconsul.util.errors import WireError
+
+ENTRIES = [kv.DirEntry.of(f"{n}\udcff", b"v" * 50, modify_index=n) for n in range(3000)]
+NODE = c.Node(node="n", meta={"a": "b"})
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        kv.IndexedDirEntries(entries=ENTRIES, index=5, known_leader=True),
+        kv.IndexedDirEntries(entries=[kv.DirEntry.of("a", bytes(100_000))]),
+        kv.IndexedKeyList(keys=["k" * 50] * 3000),
+        c.IndexedServices(services={f"{n:050}": ["a"] for n in range(3000)}),
+        c.IndexedNodeServices(
+            node_services=c.NodeServices(
+                node=NODE, services={f"{n:050}": c.NodeService(id="a") for n in range(500)}
+            )
+        ),
+        c.IndexedNodes(nodes=None),
+    ],
+)
+def test_an_answer_is_the_same_as_in_one_piece(answer: object) -> None:
+    data = encode(answer)
+    assert decode_large(data, type(answer)) == decode(data, type(answer)) == answer
+
+
+def test_what_a_newer_server_adds_is_passed_over() -> None:
+    data = encode({"New": ["x" * 100] * 1000, "Entries": [encode_free(one) for one in ENTRIES[:9]]})
+    assert len(decode_large(data, kv.IndexedDirEntries).entries or ()) == 9
+
+
+def encode_free(entry: kv.DirEntry) -> dict[str, object]:
+    return {"Key": "a", "ModifyIndex": entry.modify_index}
+
+
+@pytest.mark.parametrize("cut", [1, 1000, 70_000])
+def test_a_truncated_answer_is_refused(cut: int) -> None:
+    data = encode(kv.IndexedKeyList(keys=["k" * 50] * 3000))
+    with pytest.raises(WireError):
+        decode_large(data[:-cut], kv.IndexedKeyList)
+
+
+def test_rows_of_another_type_are_refused() -> None:
+    data = encode({"Keys": [5] * 70_000})
+    with pytest.raises(WireError):
+        decode_large(data, kv.IndexedKeyList)
+
+
+def test_text_that_is_not_utf_8_costs_little_more_than_other_text() -> None:
+    """Types were looked at again for every row: one such key made 50,000 rows take ten seconds."""
+    data = encode(kv.IndexedDirEntries(entries=ENTRIES))
+
+    def both_ways() -> float:
+        began = time.thread_time()
+        decode(data, kv.IndexedDirEntries)
+        encode(kv.IndexedDirEntries(entries=ENTRIES))
+        return time.thread_time() - began
+
+    assert_brief(both_ways, 0.5)

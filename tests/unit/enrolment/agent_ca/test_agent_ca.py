@@ -1,0 +1,335 @@
+"""The agents' managed CA, with real servers and clients in this process that speak TLS to each other."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, timedelta
+from functools import partial, wraps
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.agent.call_limit import CallLimit
+from proconsul.agent.client import ClientCore
+from proconsul.agent.config import ClientConfig
+from proconsul.app.server_core import ServerCore
+from proconsul.cluster import tls_files
+from proconsul.domain.enrolment.agent_ca import (
+    AGENT_CA,
+    AGENTS,
+    AgentCaState,
+    AgentName,
+    Issued,
+    Phase,
+    RevokeRequest,
+    RotateRequest,
+    SignedRequest,
+    Signer,
+)
+from proconsul.domain.federation.roles import ROLES, Promotion, Roles
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment.agent_ca import client as renewal
+from proconsul.enrolment.agent_ca import rotation, signers, signing
+from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.pki import agent_ca
+from proconsul.pki.agent_proofs import claims_of, sign_request, split_key
+from proconsul.rpc import methods
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.context import ServerContext
+from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.ports import free_port
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ProconsulError
+from tests.support.server_support import LOOPBACK, gossip, identity, server_config
+
+DAY_S = 86400
+WEB = AgentName("dc1", "web")
+
+
+def signed_by(signer: Signer, name: AgentName, age_s: float = 0) -> str:
+    """Returns the content of an agent's file, valid for a day."""
+    key, now = agent_ca.new_key(), datetime.now(UTC) - timedelta(seconds=age_s)
+    request = agent_ca.signing_request(key)
+    return agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
+
+
+class Agents:
+    """`dc1`, `dc2`, ... are the only servers of their datacenters. Other names are clients of `dc1`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.root = tls_files.create_first(directory / "dc1", AgentName("dc1", "dc1", True))
+        self.cores: dict[str, ServerCore | ClientCore] = {}
+        self.contexts: dict[str, ServerContext] = {}
+        self.scopes: dict[str, TaskScope] = {}
+
+    def enrol(self, node: str, signer: Signer | None = None, age_s: float = 0) -> None:
+        is_server, signer = node.startswith("dc"), signer or self.root
+        name = AgentName(node if is_server else "dc1", node, is_server)
+        chain, key = split_key(signed_by(signer, name, age_s))
+        tls_files.install(self.directory / node, key, Issued(chain, signer.root.certificate))
+
+    def tls(self, node: str) -> TlsConfig:
+        ca, own = (str(self.directory / node / "tls" / name) for name in ("ca.pem", "agent.pem"))
+        return TlsConfig(
+            ca,
+            "",
+            own,
+            own,
+            verify_incoming=True,
+            verify_outgoing=True,
+            verify_server_hostname=True,
+        )
+
+    async def start(self, node: str) -> None:
+        data, tls, metrics, issue = self.directory / node, self.tls(node), Metrics(), None
+        if not data.exists():
+            self.enrol(node)
+        core: ServerCore | ClientCore
+        if node.startswith("dc"):
+            own, address = identity(node, datacenter=node), (LOOPBACK, free_port())
+            wan = replace(gossip(f"{node}.{node}"), bind=address)
+            config = server_config(node, data, identity=own, wan=wan, tls=tls, bootstrap=True)
+            if node in self.contexts:
+                config = self.contexts[node].config
+            core = ServerCore(replace(config, agent_ca=True), metrics, CallLimit(metrics))
+            self.contexts[node] = core.server.context
+            issue = partial(signing.issue, core.server.context)
+        else:
+            own = identity(node)
+            settings = ClientConfig(own, gossip(node), LOOPBACK, None, rpc_hold_s=0.05)
+            core = ClientCore(settings, tls, metrics, CallLimit(metrics))
+        self.cores[node] = core
+        await core.start()
+        first = self.cores["dc1"]
+        pool, other = (core.wan, first.wan) if core.wan and first.wan else (core.lan, first.lan)
+        if pool is not other:
+            await pool.join([f"{LOOPBACK}:{other.local().address[1]}"])
+        assert core.tls is not None
+        reload = partial(core.tls.reload, tls)
+        renewer = renewal.CertificateRenewer(core, own, data, LOOPBACK, reload, issue)
+        self.scopes[node] = TaskScope(node)
+        _ = self.scopes[node].spawn("renewal", renewer.run())
+        await until(lambda: self.has_confirmed(own.datacenter, node))
+
+    def has_confirmed(self, datacenter: str, node: str) -> bool:
+        record = self.contexts[datacenter].store.metadata.get(AGENTS, node).value
+        return record is not None and record.step == self.state(datacenter).trust.step
+
+    async def stop(self, node: str) -> None:
+        await self.scopes.pop(node).aclose()
+        await self.cores.pop(node).aclose()
+
+    def state(self, datacenter: str = "dc1") -> AgentCaState:
+        return signing.ca_state(self.contexts[datacenter])
+
+    def bundle(self, node: str) -> str:
+        return Path(self.tls(node).ca_file).read_text()
+
+    async def rotate(self, *skip: str, at: str = "dc1") -> None:
+        request = RotateRequest(replaces=self.state(at).trust.roots[0].key_id, skip=skip)
+        assert await self.cores[at].call(methods.AGENT_CA_ROTATE, request)
+
+    async def rotated(self, at: str = "dc1") -> None:
+        await until(lambda: self.state(at).trust.phase is Phase.STABLE)
+        assert self.root.root not in self.state(at).trust.roots
+
+    async def renew(self, own: str) -> str:
+        key = agent_ca.new_key()
+        request = sign_request(SignedRequest(csr=agent_ca.signing_request(key), is_due=True), own)
+        return (await self.cores["dc1"].call(methods.AGENT_CA_RENEW, request)).certificate + key
+
+    async def intermediate(self, own: str) -> None:
+        csr, root = agent_ca.signing_request(agent_ca.new_key()), self.state().trust.roots[-1]
+        request = sign_request(SignedRequest(csr=csr, root_id=root.key_id), own)
+        await self.cores["dc1"].call(methods.AGENT_CA_SIGN_INTERMEDIATE, request)
+
+
+@pytest.fixture
+def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Agents:
+    for name in ("DRAIN_S", "RETRY_S_MIN"):
+        monkeypatch.setattr(renewal, name, 0.02)
+    monkeypatch.setattr(renewal, "RETRY_S_MAX", 0.1)
+    monkeypatch.setattr(rotation, "POLL_S", 0.02)
+    monkeypatch.setattr(signers, "RETRY_S", 0.02)
+    return Agents(tmp_path)
+
+
+def with_primary(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    async def run(agents: Agents, **others: object) -> None:
+        try:
+            await agents.start("dc1")
+            await test(agents, **others)
+        finally:
+            for node in list(agents.scopes):
+                await agents.stop(node)
+
+    return wraps(test)(lambda **fixtures: asyncio.run(run(**fixtures)))
+
+
+@with_primary
+async def test_a_renewal_keeps_the_name_and_the_old_key_ends_when_the_new_one_is_used(
+    agents: Agents,
+) -> None:
+    first = signed_by(agents.root, WEB)
+    second = await agents.renew(first)
+    await agents.renew(first)  # as if a repeated request had been delayed
+    assert claims_of(await agents.renew(second)).name == claims_of(first).name
+    with pytest.raises(ProconsulError, match="replaced by a newer one"):
+        await agents.renew(first)
+
+
+@with_primary
+async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -> None:
+    own = signed_by(agents.root, WEB)
+    await agents.renew(own)
+    (chain, key), now = split_key(own), datetime.now(UTC)
+    as_ca = Signer(agents.root.root, "", chain, chain, key)
+    stranger, request = agent_ca.create_root(1, now), agent_ca.signing_request(key)
+    for name in (AgentName("dc1", "web", True), AgentName("dc1", "db")):
+        for signer in (as_ca, stranger, replace(stranger, chain=agents.root.certificate)):
+            forged = agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
+            with pytest.raises(ProconsulError, match="no trusted signer"):
+                await agents.renew(forged)
+            with pytest.raises(ProconsulError, match="needs a server's certificate"):
+                await agents.intermediate(forged)
+    servers, _ = split_key(signed_by(agents.root, AgentName("dc1", "s2", True)))
+    with pytest.raises(ProconsulError, match="not signed by the key"):
+        await agents.renew(servers + key)
+    with pytest.raises(ProconsulError, match="other datacenters"):
+        await agents.renew(signed_by(agents.root, AgentName("dc2", "web")))
+    with pytest.raises(ProconsulError, match="needs a server's certificate"):
+        await agents.intermediate(own)
+
+
+@with_primary
+async def test_a_revoked_agent_needs_a_newer_certificate(agents: Agents) -> None:
+    own = await agents.renew(signed_by(agents.root, WEB))
+    await agents.cores["dc1"].call(methods.AGENT_CA_REVOKE, RevokeRequest(node="Web"))
+    with pytest.raises(ProconsulError, match="is revoked"):
+        await agents.renew(own)
+    await agents.renew(signed_by(agents.root, WEB, age_s=-2))
+
+
+@with_primary
+async def test_a_client_renews_a_certificate_that_has_expired(agents: Agents) -> None:
+    agents.enrol("web", age_s=90 * DAY_S)
+    await agents.start("web")
+    assert await agents.cores["web"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
+
+
+@with_primary
+async def test_a_certificate_from_a_leader_with_a_wrong_clock_is_not_installed(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    context = agents.contexts["dc1"]
+    monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + DAY_S * 10**9)
+    agents.enrol("web", age_s=0.7 * DAY_S)
+    starting = asyncio.ensure_future(agents.start("web"))
+    await until(lambda: "compare the clocks" in caplog.text)
+    monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + 1800 * 10**9)
+    await starting
+
+
+@with_primary
+async def test_a_rotation_waits_for_an_agent_that_catches_up_after_it_was_skipped(
+    agents: Agents,
+) -> None:
+    await agents.start("web")
+    await agents.scopes["web"].aclose()
+    await agents.rotate()
+    status = await agents.cores["dc1"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
+    assert status.phase is Phase.TRUST
+    assert "dc1/web" in [row.name for row in status.waiting]
+    with pytest.raises(ProconsulError, match="cannot skip dc1, dc1/wbe"):
+        await agents.rotate("dc1/wbe", "dc1")
+    await agents.stop("web")
+    for _ in range(2):
+        await agents.rotate("dc1/web")
+        await agents.rotated()
+    await agents.start("web")
+    assert agents.bundle("web") == agents.state().trust.bundle
+
+
+@with_primary
+async def test_a_rotation_ends_open_connections_of_old_certificates(agents: Agents) -> None:
+    agents.enrol("thief")
+    pool = ConnectionPool(DirectDialer(TlsContexts(agents.tls("thief"))), Metrics())
+    server = agents.cores["dc1"].router.servers("dc1")[0].destination
+    deadline = asyncio.get_running_loop().time() + 60
+    assert await pool.ping(server, deadline)
+    await agents.rotate()
+    await agents.rotated()
+    assert not await pool.ping(server, deadline)
+    assert not await pool.ping(server, deadline)  # on a new connection
+    await pool.aclose()
+    with pytest.raises(ProconsulError, match="no trusted signer"):
+        await agents.renew(signed_by(agents.root, WEB))
+
+
+@with_primary
+async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: Agents) -> None:
+    await agents.start("dc2")
+    (stolen,) = agents.state("dc2").signers
+    assert stolen.key != agents.root.key
+    removed = Roles().with_removal("dc2", removed=True)
+    for roles in (removed, removed.with_removal("dc2", removed=False)):
+        await agents.contexts["dc1"].update_record(ROLES, lambda _: roles)  # noqa: B023 - awaited
+        for datacenter in ("dc2", "dc3"):
+            with pytest.raises(ProconsulError, match="not removed"):
+                await agents.intermediate(signed_by(stolen, AgentName(datacenter, "s", True)))
+        await until(lambda: any(signer.revoked for signer in agents.state().trust.signers))
+
+
+@pytest.mark.parametrize("phase", list(Phase))
+@with_primary
+async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
+    agents: Agents, phase: Phase
+) -> None:
+    await agents.start("dc2")
+    await agents.scopes["dc1"].aclose()  # so the primary advances only by this test
+    if phase is not Phase.STABLE:
+        await agents.rotate()
+    while agents.state().trust.phase is not phase:
+        await until(lambda: agents.state("dc2").trust == agents.state().trust)
+        await signing.update_state(
+            agents.contexts["dc1"], lambda state: state.with_trust(state.trust.advanced())
+        )
+    await until(lambda: agents.state("dc2").trust.phase is phase)
+    await agents.stop("dc1")
+    promoted = Roles().promoted(Promotion(1, 0, "dc2", "dc1", forced=True))
+    await agents.contexts["dc2"].update_record(ROLES, lambda _: promoted)
+    await until(lambda: agents.contexts["dc2"].config.identity.is_primary)
+    await agents.rotate("dc1", at="dc2")
+    await agents.rotated("dc2")
+    assert agents.bundle("dc2") == agents.state("dc2").trust.bundle
+
+
+@with_primary
+async def test_an_old_snapshot_does_not_bring_a_retired_root_back(agents: Agents) -> None:
+    before = agents.state()
+    await agents.rotate()
+    await agents.rotated()
+    await agents.contexts["dc1"].update_record(AGENT_CA, lambda _: before)
+    core = agents.cores["dc1"]
+    assert isinstance(core, ServerCore)
+    await core.server.leadership.reassert()
+    await until(lambda: agent_ca.oldest_generation(agents.bundle("dc1")) == 3)
+
+
+@with_primary
+async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
+    agents: Agents,
+) -> None:
+    await agents.start("dc2")
+    await agents.stop("dc2")
+    await agents.rotate("dc2")
+    await agents.rotated()
+    agents.enrol("dc2", agents.state().signers[0], age_s=-2)
+    await agents.start("dc2")
+    await until(lambda: agents.state("dc2").trust == agents.state().trust)
+    await until(lambda: agents.has_confirmed("dc2", "dc2"))

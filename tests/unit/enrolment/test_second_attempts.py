@@ -1,0 +1,58 @@
+"""Machines and datacenters that come back after they were admitted, revoked, lost or removed."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.domain.enrolment.agent_ca import RevokeRequest
+from proconsul.domain.enrolment.invitations import InviteRequest
+from proconsul.domain.enrolment.machines import EnrolmentRefusedError
+from proconsul.domain.federation.removal import RemovalRequest
+from proconsul.enrolment.agent_ca.signing import ca_state
+from proconsul.enrolment.client import enrol
+from proconsul.pki.agent_ca import new_key
+from proconsul.rpc import methods
+from proconsul.testing.waiting import until
+from tests.support.enrolment_support import ROOT, Cluster, applicant, with_primary
+
+
+async def warning(cluster: Cluster) -> str:
+    request = InviteRequest(token=ROOT, target="dc2")
+    return " ".join((await cluster.first.call(methods.INVITATION_CREATE, request)).warnings)
+
+
+@with_primary
+async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) -> None:
+    line, key = await cluster.invite(uses=1), new_key()
+    await enrol(line, applicant("g1", "gateway", key))
+    with pytest.raises(EnrolmentRefusedError, match="used up"):
+        await enrol(line, applicant("g1", "server", key))
+
+
+@with_primary
+async def test_a_machine_that_never_started_is_revoked_until_a_new_invitation(
+    cluster: Cluster,
+) -> None:
+    line, thief = await cluster.invite("dc1", "client"), applicant("web")
+    await enrol(line, thief)
+    await cluster.first.call(methods.AGENT_CA_REVOKE, RevokeRequest(token=ROOT, node="web"))
+    with pytest.raises(EnrolmentRefusedError, match="web was revoked"):
+        await enrol(line, thief)
+    new = await cluster.invite("dc1", "client")
+    assert (await enrol(new, thief)).tokens == (await enrol(new, thief)).tokens
+
+
+@with_primary
+async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Cluster) -> None:
+    await cluster.add_gateway()
+    assert not await warning(cluster)
+    server, _ = await cluster.add_server("t1", "dc2")
+    await until(lambda: len(ca_state(cluster.first.context).trust.signers) == 2)
+    await server.aclose()
+    assert "proconsul federation remove dc2" in await warning(cluster)
+
+    await cluster.first.call(methods.FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2"))
+    await until(lambda: not cluster.first.router.has_datacenter("dc2"))
+    assert "proconsul tls ca rotate" in await warning(cluster)
+    founder = await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
+    assert founder.bootstrap_expect == 1

@@ -1,0 +1,173 @@
+"""`Federation.Remove` among real servers in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from proconsul.app.server import Server
+from proconsul.domain.federation.removal import RemovalRequest
+from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment.client import enrol
+from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
+from proconsul.rpc.server.removed_peers import datacenters_of
+from proconsul.testing.waiting import until
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError
+from tests.support.enrolment_support import ROOT, Cluster, applicant, with_primary
+from tests.support.grpc_support import connected
+from tests.support.promotion_support import federation
+
+
+def knows(server: Server, datacenter: str) -> bool:
+    return (
+        server.router.has_datacenter(datacenter)
+        or any(member.tags["dc"] == datacenter for member in server.wan.members())
+        or server.store.federation.get(datacenter).value is not None
+    )
+
+
+def test_a_removal_reaches_an_absent_datacenter_and_outlasts_promotion_and_restart(
+    tmp_path: Path,
+) -> None:
+    async def test() -> None:
+        async with federation(tmp_path, 3) as running:
+            servers = running.servers
+            await running.stop("dc2")
+            removal = await running.rpc("dc1", FEDERATION_REMOVE, target="dc3")
+            assert (removal.servers, removal.unconfirmed) == (("dc3.dc3",), ("dc2.dc2",))
+            await running.start("dc2")
+            await until(
+                lambda: not knows(servers["dc1"], "dc3") and not knows(servers["dc2"], "dc3")
+            )
+            assert not (await running.rpc("dc2", FEDERATION_REMOVE, target="dc3")).unconfirmed
+            await running.stop("dc1")
+            await running.promote("dc2", force=True)
+            await running.rpc("dc2", FEDERATION_REMOVE, target="dc1")
+            await running.restart("dc2")
+            await until(
+                lambda: not knows(servers["dc2"], "dc3") and not knows(servers["dc2"], "dc1")
+            )
+
+    asyncio.run(test())
+
+
+def test_a_promotion_while_removed_does_not_take_over_after_readmission(tmp_path: Path) -> None:
+    async def test() -> None:
+        async with federation(tmp_path) as running:
+            primary, removed = running.servers["dc1"], running.servers["dc2"]
+            (destination,) = primary.routes.servers("dc2")
+            running.partition("dc2")
+            await running.rpc("dc1", FEDERATION_REMOVE, target="dc2")
+            await running.promote("dc2", force=True)
+            await running.rpc("dc1", FEDERATION_REMOVE, target="dc2", undo=True)
+            running.partition()
+            await primary.role_exchange.fetch(destination)
+            assert running.primary("dc1") == "dc1"
+
+            await removed.wan.join([host_port(primary.wan.local().address)])
+            await running.promote("dc1", force=True)
+            await running.agree_on("dc1")
+            # The first join may arrive while the primary's gossip still excludes dc2.
+            async with asyncio.timeout(30):
+                while refusals := (await running.promote("dc2")).refusals:
+                    assert "no server of 'dc2' responds" in refusals[-1]
+                    await removed.wan.join([host_port(primary.wan.local().address)])
+                    await asyncio.sleep(0.05)
+            await running.agree_on("dc2")
+
+    asyncio.run(test())
+
+
+def test_refusals_name_a_remedy_and_change_nothing(tmp_path: Path) -> None:
+    async def test() -> None:
+        async with federation(tmp_path) as running:
+            primary, wan = running.servers["dc1"], running.servers["dc2"].wan
+
+            async def refusal(target: str, **fields: object) -> str:
+                return (
+                    await running.rpc("dc2", FEDERATION_REMOVE, target=target, **fields)
+                ).refusal
+
+            assert "federation promote" in await refusal("dc1")
+            assert "choose one of dc1, dc2" in await refusal("dc9")
+            assert "was not removed" in await refusal("dc2", undo=True)
+            assert not await refusal("dc2", dry_run=True)
+            with pytest.raises(ProconsulError, match="Permission denied"):
+                await refusal("dc2", token="")
+            await wan.set_tags({k: v for k, v in wan.local().tags.items() if k != "proconsul"})
+            await until(lambda: "proconsul" not in primary.wan.member("dc2.dc2").tags)
+            assert "force-leave" in await refusal("dc2")
+            assert not primary.store.metadata.has_records()
+
+    asyncio.run(test())
+
+
+@with_primary
+async def test_the_record_alone_revokes_all_access_until_a_new_invitation(cluster: Cluster) -> None:
+    """This is also what a new leader finds if its predecessor died after the first write."""
+    await cluster.add_gateway()
+    server, enrolled = await cluster.add_server("t1", "dc2")
+    line, in_primary = await cluster.invite("dc2", "client"), DCSpecificRequest(datacenter="dc1")
+    await server.call(STATUS_LEADER, in_primary)
+    plan = await cluster.first.call(
+        FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2", dry_run=True)
+    )
+    assert (len(plan.tokens), plan.invitations) == (len(enrolled.tokens), 2)
+    assert any("proconsul tls ca rotate" in exposure.commands for exposure in plan.exposures)
+
+    grpc = partial(connected, cluster.first.config.rpc_advertise, server.network.dialer)
+    async with grpc() as client:
+        stream_id = await client.subscribe(1, "web", ROOT)
+        await client.snapshot(stream_id)
+        await cluster.first.context.update_record(ROLES, lambda _: Roles(removals={"dc2": 1}))
+        with pytest.raises((EOFError, ProconsulError)):
+            await client.snapshot(stream_id)
+    with pytest.raises((EOFError, ProconsulError)):
+        async with grpc() as client:
+            await client.snapshot(await client.subscribe(1, "web", ROOT))
+    await until(lambda: not any(map(cluster.has_token, enrolled.tokens.values())))
+    await until(lambda: not knows(cluster.first, "dc2"))
+    assert all(map(cluster.has_token, cluster.initial_tokens.values()))
+    with pytest.raises(ProconsulError):
+        await server.call(STATUS_LEADER, in_primary)
+    await server.aclose()
+    with pytest.raises(ProconsulError, match="revoked"):
+        await enrol(line, applicant("late"))
+
+    successor, _ = await cluster.add_server("t2", "dc2")
+    await successor.call(STATUS_LEADER, in_primary)
+    await until(lambda: knows(cluster.first, "dc2"))
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [
+        (("server.dc1.consul", "server.dc3.consul", "s1.server.DC3.consul"), {"dc3"}),
+        (("server.dc1.consul", "server.dc3.consul"), {"dc1", "dc3"}),
+        (("client.dc3.consul", "localhost"), {"dc3"}),
+        (("server.dc3.example",), set()),
+    ],
+)
+def test_the_most_specific_name_tells_the_datacenter(
+    names: tuple[str, ...], expected: set[str]
+) -> None:
+    assert datacenters_of(PeerInfo(("10.0.0.1", 1), names), "consul.") == expected
+
+
+@pytest.mark.parametrize("default_allows", [False, True])
+def test_a_handshake_refuses_exactly_the_removed_datacenters(default_allows: bool) -> None:
+    (matcher,) = allowed_identities(ServiceAccess({"web": True}, default_allows, ("dc3", "eu-1")))
+    accepted = [
+        name
+        for name in ("dc", "dc1", "dc3", "dc30", "eu-1", "eu-2")
+        if re.fullmatch(matcher["safe_regex"]["regex"], f"spiffe://a/ns/default/dc/{name}/svc/web")
+    ]
+    assert accepted == ["dc", "dc1", "dc30", "eu-2"]

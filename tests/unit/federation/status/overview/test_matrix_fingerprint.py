@@ -1,0 +1,23 @@
+"""The fingerprint of the matrix, whose change ends blocking queries."""
+
+from __future__ import annotations
+
+from proconsul.domain.operator.types import RaftServer
+from proconsul.federation.status.overview.findings import Freshness
+from proconsul.federation.status.overview.matrix import Observation, compose
+from proconsul.federation.status.reports import ProbeReport, ReplicaProgress, Status
+
+
+def _fingerprint(address: str = "10.0.0.1:8300", lag_rows: int = 0) -> int:
+    replica = ReplicaProgress("intentions", running=True, lag_rows=lag_rows)
+    report = ProbeReport(Status("s1", "dc1", ()), {}, (replica,))
+    peers = [RaftServer(node="s1", address=address)]
+    return compose("dc2", {"dc2": Observation(Freshness.LIVE, None, report, peers)}, 0).fingerprint
+
+
+def test_the_address_of_a_server_changes_the_fingerprint() -> None:
+    assert _fingerprint() == _fingerprint() != _fingerprint(address="10.0.0.2:8300")
+
+
+def test_replication_lag_changes_the_fingerprint() -> None:
+    assert _fingerprint() != _fingerprint(lag_rows=3)

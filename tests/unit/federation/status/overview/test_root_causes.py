@@ -1,0 +1,47 @@
+"""Faults that only the whole matrix shows to be one. `tests/e2e/fault_table.py` has the others."""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+from proconsul.federation.status.overview import matrix_rows as rows
+from proconsul.federation.status.overview.causes import root_causes
+from proconsul.federation.status.overview.findings import Freshness, Problem, State
+
+
+def failure(fault: str | None) -> rows.Finding:
+    return (State.FAILS, Problem("cause", "Reason.", fault=fault)) if fault else rows.WORKS
+
+
+def causes(faults: dict[str, str], server: str = "", gateway: str = "") -> dict[str, list[str]]:
+    """`faults` are by link. `server` and `gateway` are nodes that fail in the datacenter c."""
+    datacenters = [
+        rows.Datacenter(*rows.WORKS, name, Freshness.LIVE, "", None, 0, "", [], [], [])
+        for name in "abc"
+    ]
+    if server:
+        datacenters[2].servers.append(rows.MatrixServer(*failure("servers/c"), server, "", False))
+    if gateway:
+        datacenters[2].gateways.append(
+            rows.MatrixGateway(*failure("gateway/c"), gateway, "", "", "")
+        )
+    links = [rows.Link(*failure(faults.get(f"{x}/{y}")), x, y) for x, y in permutations("abc", 2)]
+    return {cause.title: cause.links for cause in root_causes("a", "a", datacenters, links)}
+
+
+def test_two_healthy_datacenters_that_blame_each_other_have_one_broken_link() -> None:
+    found = causes({"b/c": "gateway/c", "c/b": "gateway/b"})
+    assert found == {"b and c do not reach each other": ["b/c", "c/b"]}
+
+
+def test_a_server_and_a_gateway_are_one_cause_only_on_the_same_machine() -> None:
+    assert list(causes({}, server="n1", gateway="n1")) == ["Server n1 in c fails"]
+    assert len(causes({}, server="n1", gateway="n2")) == 2
+
+
+def test_the_last_gateway_cuts_the_mesh_although_servers_connect_directly() -> None:
+    assert causes({}, gateway="g") == {"Gateway g in c fails": ["a/c", "b/c"]}
+
+
+def test_a_mere_timeout_is_explained_by_a_known_fault_of_that_datacenter() -> None:
+    assert list(causes({"a/c": "datacenter/c", "b/c": "gateway/c"}).values()) == [["a/c", "b/c"]]

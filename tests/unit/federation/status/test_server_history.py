@@ -1,0 +1,144 @@
+"""Real servers remember changes and the services of other datacenters, with ACLs in default deny."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
+from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import history as h
+from proconsul.federation.status.history import endpoints, recorder, service_names
+from proconsul.federation.status.history.files import HistoryFile
+from proconsul.federation.status.overview.client import ProbeClient
+from proconsul.federation.status.overview.timeline import Timeline, collect
+from proconsul.rpc import methods
+from proconsul.testing.waiting import until
+from tests.support.promotion_support import MASTER, Federation, federation, on_a_loop
+
+
+@pytest.fixture(autouse=True)
+def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SAMPLE_S", "PING_INTERVAL_S", "FAILING_INTERVAL_S"):
+        monkeypatch.setattr(recorder, name, 0.05)
+    monkeypatch.setattr(endpoints, "SAMPLE_S", 0.0)
+    monkeypatch.setattr(service_names, "EXCHANGE_S", 0.05)
+
+
+async def timeline(running: Federation, token: str = MASTER) -> Timeline:
+    return await collect(ProbeClient(running.servers["dc1"].call, token, "dc1"))
+
+
+async def last_known(running: Federation, asked: str, token: str = MASTER) -> h.LastKnown:
+    request = h.LastKnownRequest(token=token, about="dc3")
+    return await running.servers[asked].call(methods.FEDERATION_LAST_KNOWN, request)
+
+
+async def token_for(running: Federation, name: str, rules: str, *places: str, **fields: Any) -> str:
+    policy = ACLPolicy(name=name, rules=rules, datacenters=[*places])
+    stored = await running.rpc("dc1", methods.ACL_POLICY_SET, policy=policy)
+    token = ACLToken(policies=[ACLLink(stored.id)], **fields)
+    return str((await running.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=token)).secret_id)
+
+
+async def is_saved(path: Path, text: str) -> None:
+    await until(lambda: path.exists() and text in path.read_text())
+
+
+@on_a_loop
+async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_path: Path) -> None:
+    async with federation(tmp_path, 3) as running:
+        running.replication_tokens["dc1"] = ""
+        for name in ("api", "api-sidecar-proxy", "vault"):
+            service = NodeService(id=name, service=name)
+            await running.rpc(
+                "dc3", methods.CATALOG_REGISTER, node="n", address="10.0.0.1", service=service
+            )
+        for name in ("dc1", "dc2"):
+            await is_saved(tmp_path / name / "history/services.json", r"consul\nvault")
+        await running.stop("dc3")
+        await running.restart("dc1")
+        for name in ("dc1", "dc2"):
+            assert (await last_known(running, name)).services == ["api", "consul", "vault"]
+        everything = 'service_prefix "" { policy = "read" }'
+        for token, visible in (
+            ("", []),
+            (
+                await token_for(running, "there", 'service "api" { policy = "read" }', "dc3"),
+                ["api"],
+            ),
+            (await token_for(running, "here", everything, "dc1"), []),
+            (await token_for(running, "local", everything, local=True), []),
+        ):
+            assert (await last_known(running, "dc1", token)).services == visible
+            refused = await timeline(running, token)
+            assert (refused.datacenters[0].view, refused.events) == ("denied", [])
+            with pytest.raises(PermissionDeniedError):
+                await running.servers["dc1"].call(
+                    methods.FEDERATION_SERVICE_NAMES, h.NameExchange(token)
+                )
+
+
+@on_a_loop
+async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_write_nothing(
+    tmp_path: Path,
+) -> None:
+    events = tmp_path / "dc1/history/events.json"
+    async with federation(tmp_path) as running:
+        await is_saved(events, '"Subject":"dc2","State":"works"')
+        await is_saved(events.with_name("services.json"), "consul")
+        written = {path: path.stat().st_mtime_ns for path in events.parent.glob("*.json")}
+        await asyncio.sleep(0.3)
+        assert written == {path: path.stat().st_mtime_ns for path in written}
+        assert not running.servers["dc1"].store.metadata.has_records()
+        await running.promote("dc2")
+        await running.agree_on("dc2")
+        await running.stop("dc2")
+        await is_saved(events, '"Subject":"dc2","State":"fails"')
+        before = await timeline(running)
+        await running.restart("dc1")
+        after = await timeline(running)
+    assert set(before.events) < set(after.events)
+    assert after.datacenters[1].last_seen == before.datacenters[1].last_seen is not None
+    found = [(row.kind, row.subject, row.state, row.detail) for row in after.events]
+    assert found.index(("primary", "dc1", "works", "planned")) < found.index(
+        ("link", "dc2", "fails", "")
+    )
+
+
+@on_a_loop
+async def test_a_gateway_whose_id_is_not_utf8_does_not_stop_the_history(tmp_path: Path) -> None:
+    gateway = NodeService(kind="mesh-gateway", id="odd\udcff", service="web", port=1)
+    async with federation(tmp_path, 1) as running:
+        await running.rpc(
+            "dc1", methods.CATALOG_REGISTER, node="n", address="10.0.0.1", service=gateway
+        )
+        await is_saved(tmp_path / "dc1/history/events.json", "n/odd")
+        assert "n/odd\ufffd" in {event.subject for event in (await timeline(running)).events}
+
+
+@on_a_loop
+async def test_a_damaged_file_and_a_failed_write_are_only_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "history/directory").mkdir(parents=True)
+    for content in (b'{"Changes": [\xff', b'{"Other":' + b"[" * 100_000):
+        (tmp_path / "history/damaged").write_bytes(content)
+        assert await HistoryFile(tmp_path, "damaged", recorder.Saved).load() is None
+    unwritable = HistoryFile(tmp_path, "directory", recorder.Saved)
+    unwritable.is_outdated = True
+    for _ in range(3):
+        await unwritable.save(recorder.Saved())
+    assert unwritable.is_outdated
+    assert [record.levelname for record in caplog.records] == ["WARNING"] * 3
+
+
+def test_a_long_list_is_cut_off_between_two_names() -> None:
+    names = {f"dienst-ü-{number:05}" for number in range(20_000)}
+    lines = service_names.name_list([*names, "a\nforged"], default_allow=False).lines
+    assert 0 < len(lines.encode()) <= service_names.LIST_BYTES_MAX
+    assert set(lines.splitlines()) < names

@@ -1,0 +1,208 @@
+"""Who may have what signed, and what exists for callers without a certificate."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.ca.endpoints import AutoEncryptEndpoints, ConnectCa
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
+from proconsul.rpc.client.insecure import only_insecure
+from proconsul.rpc.table import Call, Method
+from proconsul.testing.trees import in_words_of_1_8
+from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory
+
+SIGNED = ca.IssuedCert(cert_pem="signed")
+
+
+def server(**settings: bool) -> Any:
+    """A context with everything turned on, unless told otherwise."""
+    context = ServerInMemory()
+    on = {"connect_enabled": True, "auto_encrypt": True, **settings}
+    context.config = replace(context.config, **on)  # type: ignore[arg-type]
+    return context
+
+
+class Authority:
+    """Signs whatever it is asked for."""
+
+    config = ca.CAConfiguration(provider="consul")
+
+    def __init__(self, *, is_primary: bool = True) -> None:
+        self.is_primary = is_primary
+        self.given: ca.CAConfiguration | None = None
+
+    def provider(self) -> Authority:
+        return self
+
+    async def update_configuration(self, given: ca.CAConfiguration) -> None:
+        self.given = given
+
+    async def sign_intermediate(self, _request_pem: str) -> str:
+        return "intermediate"
+
+    async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
+        if request_pem == "service":
+            return SpiffeServiceId("x.consul", "default", "dc1", "web")
+        return AgentId("x.consul", "dc1", "node")
+
+    async def sign(self, _request_pem: str, _identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
+        return SIGNED
+
+
+class Only(AllowAll):
+    """Allows one thing: `service:web`, `node:node` or `operator`."""
+
+    def __init__(self, allowed: str) -> None:
+        super().__init__()
+        self._allowed = allowed
+
+    def service_write(self, service: str) -> bool:
+        return self._allowed == f"service:{service}"
+
+    def node_write(self, node: str) -> bool:
+        return self._allowed == f"node:{node}"
+
+    def operator_write(self) -> bool:
+        return self._allowed == "operator"
+
+
+def connect_ca(context: Any, authority: Any) -> ConnectCa:
+    return ConnectCa(context, authority, authority)
+
+
+def _outcome(asked: Awaitable[Any]) -> Any:
+    async def run() -> Any:
+        try:
+            return await asked
+        except ProconsulError as error:
+            return in_words_of_1_8(str(error))
+
+    return asyncio.run(run())
+
+
+def _call(allowed: str) -> Call:
+    return Call(Only(allowed), None)
+
+
+@pytest.mark.parametrize(
+    ("csr", "permissions", "expected"),
+    [
+        ("service", "service:web", SIGNED),
+        ("service", "service:db", "Permission denied"),
+        ("service", "operator", "Permission denied"),
+        ("agent", "node:node", SIGNED),
+        ("agent", "node:other", "Permission denied"),
+        ("agent", "service:web", "Permission denied"),
+    ],
+)
+def test_a_leaf_needs_permission_to_be_what_it_says(
+    csr: str, permissions: str, expected: Any
+) -> None:
+    endpoints = connect_ca(server(), Authority())
+    assert _outcome(endpoints.sign(ca.CASignRequest(csr=csr), _call(permissions))) == expected
+
+
+def test_settings_and_intermediates_are_operators() -> None:
+    authority = Authority()
+    endpoints = connect_ca(server(), authority)
+    change = ca.CARequest(config=ca.CAConfiguration(provider="consul"))
+    for permissions, expected in (("service:web", "Permission denied"), ("operator", None)):
+        assert _outcome(endpoints.set_configuration(change, _call(permissions))) == expected
+    assert authority.given == change.config
+    got = _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("operator")))
+    assert got == authority.config
+    denied = _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("")))
+    assert denied == "Permission denied"
+    request = ca.CASignRequest(csr="x")
+    assert _outcome(endpoints.sign_intermediate(request, _call("operator"))) == "intermediate"
+    assert _outcome(endpoints.sign_intermediate(request, _call(""))) == "Permission denied"
+    elsewhere = connect_ca(server(), Authority(is_primary=False))
+    there = _outcome(elsewhere.sign_intermediate(request, _call("operator")))
+    assert there == "not the primary datacenter"
+    off = connect_ca(server(connect_enabled=False), authority)
+    for asked in (off.sign(request, _call("")), off.set_configuration(change, _call(""))):
+        assert _outcome(asked) == "Connect must be enabled in order to use this endpoint"
+
+
+def test_roots_are_everybodys_but_for_their_keys() -> None:
+    context = server()
+    endpoints = connect_ca(context, Authority())
+    empty = _outcome(endpoints.roots(DCSpecificRequest(), _call("")))
+    assert (empty.trust_domain, empty.active_root_id, empty.roots) == ("", "", [])
+    config = ca.CAConfiguration(cluster_id="abc", provider="consul")
+    row = ca.CARoot(id="r", active=True, signing_key="secret", signing_cert="x", root_cert="pem")
+    for request in (
+        ca.CARequest(op=ca.CA_SET_CONFIG, config=config),
+        ca.CARequest(op=ca.CA_SET_ROOTS, index=context.store.connect.roots_index, roots=[row]),
+    ):
+        asyncio.run(context.apply(MessageType.CONNECT_CA, request))
+    found = _outcome(endpoints.roots(DCSpecificRequest(), _call("")))
+    assert (found.trust_domain, found.active_root_id) == ("abc.consul", "r")
+    assert (found.roots[0].signing_key, found.roots[0].signing_cert) == ("", "")
+    off = connect_ca(server(connect_enabled=False), Authority())
+    refused = _outcome(off.roots(DCSpecificRequest(), _call("")))
+    assert refused == "Connect must be enabled in order to use this endpoint"
+
+
+def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
+    asked: list[tuple[str, Any]] = []
+
+    async def ask(method: Method, request: Any) -> Any:
+        asked.append((method, request))
+        return (
+            SIGNED
+            if method == methods.CONNECT_CA_SIGN
+            else ca.IndexedCARoots(trust_domain="x.consul")
+        )
+
+    def auto_encrypt(**settings: bool) -> AutoEncryptEndpoints:
+        context = server(**settings)
+        context.call = ask
+        return AutoEncryptEndpoints(context, SimpleNamespace(agent_cas=["CA"]))  # type: ignore[arg-type]
+
+    endpoints = auto_encrypt()
+    request = ca.CASignRequest(datacenter="dc1", csr="agent", token="secret")
+    answer = _outcome(endpoints.sign(request, _call("")))
+    assert answer.issued_cert == SIGNED
+    assert answer.connect_ca_roots.trust_domain == "x.consul"
+    assert answer.manual_ca_roots == ["CA"]
+    assert (methods.CONNECT_CA_SIGN, request) in asked
+    elsewhere = _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
+    assert "mismatched datacenter (client_dc=" in elsewhere  # Consul #14832
+    off = auto_encrypt(auto_encrypt=False)
+    expected = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
+    assert _outcome(off.sign(request, _call(""))) == expected
+
+
+def test_without_a_certificate_nothing_else_exists() -> None:
+    async def dispatch(method: str, _body: bytes, _peer: PeerInfo) -> list[bytes]:
+        return [method.encode()]
+
+    limited, peer = only_insecure(dispatch), PeerInfo(("127.0.0.1", 1))
+    assert _outcome(limited("AutoEncrypt.Sign", b"", peer)) == [b"AutoEncrypt.Sign"]
+    for method in ("KVS.Get", "ConnectCA.Sign", "ConnectCA.Roots", "AutoEncrypt.Other", ""):
+        assert _outcome(limited(method, b"", peer)) == f"rpc: can't find service {method}"
+
+
+def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
+    async def ask(_method: Method, _request: Any) -> Any:
+        return ca.IssuedCert(service_uri="spiffe://x.consul/ns/default/dc/dc1/svc/web")
+
+    context = server()
+    context.call = ask
+    assert "must be an agent ID" in _outcome(
+        AutoEncryptEndpoints(context, None).sign(ca.CASignRequest(), _call(""))
+    )

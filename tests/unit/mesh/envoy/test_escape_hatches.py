@@ -1,0 +1,31 @@
+"""Listeners and clusters that operators write as JSON."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.domain.catalog.types import ConnectProxyConfig, Upstream
+from proconsul.mesh.envoy.escape_hatches import has_resources, parse_resource
+from proconsul.mesh.envoy.settings import Settings
+
+
+def test_settings_give_their_messages_or_errors() -> None:
+    proxy = ConnectProxyConfig(
+        config={"Envoy_Local_Cluster_JSON": '{"name": "own"}', "protocol": "http"},
+        upstreams=[Upstream(config={"envoy_listener_json": "{"}), Upstream()],
+    )
+    assert has_resources(proxy)
+    assert proxy.upstreams is not None
+    own, upstream = Settings(proxy.config), Settings(proxy.upstreams[0].config)
+    assert (parse_resource(own, "envoy_local_cluster_json").name, own.text("protocol")) == (
+        "own",
+        "http",
+    )
+    with pytest.raises(ValueError, match="correct envoy_listener_json"):
+        parse_resource(upstream, "envoy_listener_json")
+
+
+def test_other_settings_need_no_parsing() -> None:
+    assert not has_resources(
+        ConnectProxyConfig(config={"protocol": "http"}, upstreams=[Upstream()])
+    )

@@ -1,0 +1,142 @@
+"""Which intentions a secondary's leader copies, and in which transactions."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.intentions.replication import (
+    IntentionReplica,
+    Remote,
+    replicator,
+    write_datacenter,
+)
+from proconsul.rpc import methods
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import run_to_completion
+from tests.support.secondary_support import Secondary, commit
+
+
+def intention(number: int, **fields: Any) -> ixn.Intention:
+    one = ixn.Intention(id=f"{number:08}-0000-4000-8000-000000000000", source_name=f"s{number}",
+                        destination_name="d", action="allow", **fields)  # fmt: skip
+    return ixn.with_hash(ixn.completed(one))
+
+
+def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
+    return commit(IntentionReplica(server), Remote(rows, list(entries)))
+
+
+def test_the_primary_is_asked_with_the_replication_token() -> None:
+    server: Any = Secondary(answers={methods.INTENTION_LIST: ixn.IndexedIntentions(index=8)})
+    assert asyncio.run(IntentionReplica(server).fetch(6, "secret")) == (8, Remote([], []))
+    ((_, request),) = server.asked
+    assert request == DCSpecificRequest(
+        datacenter="dc1",
+        token="secret",
+        min_query_index=6,
+        require_consistent=True,
+        stored_intentions=True,
+    )
+
+
+def test_intentions_are_copied_by_their_hashes() -> None:
+    server: Any = Secondary()
+    first, second = intention(1), intention(2)
+    assert copy(server, [first, second]).lag == 0
+    assert [type_ for type_, _ in server.applied] == [MessageType.TXN]
+    changed = ixn.with_hash(replace(first, description="new"))
+    copy(server, [changed])
+    (one,) = run_to_completion(server.store.intentions.all()).value.all
+    assert (one.id, one.description, one.hash) == (first.id, "new", changed.hash)
+    count = len(server.applied)
+    copy(server, [changed])
+    assert len(server.applied) == count
+
+
+def test_intentions_that_change_places_are_followed() -> None:
+    """None of the changes would be taken before the other."""
+    server: Any = Secondary()
+    first, second, third = before = [intention(n) for n in (1, 2, 3)]
+    copy(server, before)
+    after = [
+        ixn.with_hash(replace(first, source_name=second.source_name)),
+        ixn.with_hash(replace(second, source_name=first.source_name.upper())),
+        third,
+    ]
+    for order in (after, after[::-1]):
+        assert copy(server, order).lag == 0
+        found = {
+            one.id: one.source_name
+            for one in run_to_completion(server.store.intentions.all()).value.all
+        }
+        assert found == {one.id: one.source_name for one in after}
+        copy(server, before)
+    count = len(server.applied)
+    copy(server, before)
+    assert len(server.applied) == count
+
+
+def test_a_refused_transaction_is_an_error() -> None:
+    server: Any = Secondary()
+    twice = [intention(1), replace(intention(1), id=intention(2).id)]
+    with pytest.raises(ProconsulError, match="duplicate intention found"):
+        copy(server, twice)
+    assert run_to_completion(server.store.intentions.all()).value.all == []
+
+
+def test_transactions_are_bounded() -> None:
+    server: Any = Secondary()
+    copy(server, [intention(n, description="x" * 400) for n in range(700)])
+    sizes = [len(request.ops) for _, request in server.applied]
+    assert sum(sizes) == 700
+    assert max(sizes) < 400
+
+
+@pytest.mark.parametrize(
+    ("primary", "connect", "writes_to"),
+    [(True, True, ""), (False, True, "dc1"), (False, False, "")],
+)
+def test_intentions_are_written_where_they_are_copied_from(
+    primary: bool, connect: bool, writes_to: str
+) -> None:
+    server: Any = Secondary(is_primary=primary, connect=connect)
+    assert write_datacenter(server) == writes_to
+    assert (replicator(server) is not None) == server.connect
+
+
+def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:
+    server: Any = Secondary(beside_consul=True)
+    sources = [{"Name": "s1", "Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}]
+    entry = from_map({"Kind": "service-intentions", "Name": "d", "Sources": sources})
+    copy(server, [intention(1)], entry)
+    (row,), entries = server.store.intentions.stored().value
+    assert (row.action, bool(row.permissions), entries) == ("deny", False, [])
+    server.beside_consul = False
+    copy(server, [intention(1)], entry)
+    (row,), (_,) = server.store.intentions.stored().value
+    assert row.id == intention(1).id
+    types = [type_ for type_, _ in server.applied]
+    assert types == [MessageType.TXN, MessageType.SERVICE_INTENTIONS, MessageType.TXN]
+
+
+def test_an_entry_whose_name_changes_its_case_stays() -> None:
+    server: Any = Secondary()
+    for name in ("db", "DB"):
+        copy(server, [], from_map({"Kind": "service-intentions", "Name": name}))
+    assert server.store.intentions.entry("db").name == "DB"
+
+
+def test_intentions_of_a_later_consul_are_an_error_and_delete_nothing() -> None:
+    server: Any = Secondary()
+    copy(server, [intention(1)])
+    with pytest.raises(ProconsulError, match=r"cannot store 1 of the intentions.*s1 => d"):
+        copy(server, [replace(intention(1), id="")])
+    assert len(server.applied) == 1

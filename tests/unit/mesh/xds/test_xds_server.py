@@ -1,0 +1,326 @@
+"""The gRPC side of the control plane, by a client without Envoy."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from typing import Any
+
+import grpc
+import grpc.aio
+import pytest
+import uvloop
+from envoy.service.discovery.v3 import discovery_pb2
+
+from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
+from proconsul.mesh.xds import stream as xds_stream
+from proconsul.mesh.xds.server import SERVICE, XdsConfig, XdsServer
+from proconsul.mesh.xds.stream import ResourceWatch
+from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ProconsulError
+
+RESOURCES = ResourceSet.of(
+    [XdsResource(CLUSTER, "a", "1", b"cluster"), XdsResource(LISTENER, "here", "1", b"listener")]
+)
+
+
+class Source:
+    """Serves `gw` once; every other id is an error of its own."""
+
+    def __init__(self) -> None:
+        self.closed = 0
+        self.token = ""
+
+    async def watch(
+        self, proxy_id: str, token: str, _domain: str
+    ) -> AsyncGenerator[ResourceSet, None]:
+        self.token = token
+        if "denied" in {proxy_id, token}:
+            raise ProxyDeniedError("permission denied")
+        if proxy_id == "broken":
+            raise ValueError("a bug")
+        if proxy_id not in {"gw", "leaving"}:
+            raise UnknownProxyError(f'proxy "{proxy_id}" is not registered with this agent')
+        try:
+            yield RESOURCES
+            if proxy_id == "gw":
+                await asyncio.Event().wait()
+        finally:
+            self.closed += 1
+
+
+Dial = Callable[..., Any]
+Scenario = Callable[[XdsServer, Source, Dial], Awaitable[None]]
+
+
+@contextlib.asynccontextmanager
+async def serving(watch: ResourceWatch, **config: Any) -> AsyncIterator[tuple[XdsServer, Dial]]:
+    """A server, and a function that opens a stream to it."""
+    server = XdsServer(XdsConfig(binds=("127.0.0.1:0",), **config), watch)
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.ports[0]}") as channel:
+            dial = channel.stream_stream(
+                f"/{SERVICE}/DeltaAggregatedResources",
+                request_serializer=discovery_pb2.DeltaDiscoveryRequest.SerializeToString,
+                response_deserializer=discovery_pb2.DeltaDiscoveryResponse.FromString,
+            )
+            async with asyncio.timeout(20):
+                yield server, dial
+    finally:
+        await server.stop()
+
+
+def run(scenario: Scenario, loop: Callable[..., Any] = asyncio.run, **config: Any) -> None:
+    async def main() -> None:
+        source = Source()
+        async with serving(source.watch, **config) as (server, dial):
+            await scenario(server, source, dial)
+
+    loop(main())
+
+
+def request(type_url: str = CLUSTER, proxy_id: str = "", **fields: Any) -> Any:
+    message = discovery_pb2.DeltaDiscoveryRequest(type_url=type_url, **fields)
+    if proxy_id:
+        message.node.id = proxy_id
+    return message
+
+
+async def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
+    with contextlib.suppress(grpc.aio.AioRpcError):
+        while await call.read() is not grpc.aio.EOF:
+            pass
+    return await call.code(), await call.details()
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))],
+    ids=["nothing", "a handshake"],
+)
+def test_a_connection_without_a_stream_is_closed(
+    sent: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.mesh.xds.server.HANDSHAKE_S", 0.5)
+    monkeypatch.setattr("proconsul.mesh.xds.server.IDLE_S", 0.5)
+
+    async def scenario(server: XdsServer, _source: Source, _dial: Dial) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.ports[0])
+        writer.write(sent)
+        # If the server neither closes nor announces that it will, the time limit of `serving` fails the test.
+        with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+            while (data := await reader.read(4096)) and b"max_idle" not in data:
+                pass
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
+def test_stream_from_start_to_end(loop: Callable[..., Any]) -> None:
+    async def scenario(server: XdsServer, source: Source, dial: Dial) -> None:
+        call = dial(metadata=(("x-consul-token", "secret"),))
+        await call.write(request(proxy_id="gw"))
+        clusters = await call.read()
+        assert clusters.type_url == CLUSTER
+        assert [r.name for r in clusters.resources] == ["a"]
+        assert clusters.resources[0].resource.type_url == CLUSTER
+        await call.write(request(response_nonce=clusters.nonce))
+        await call.write(request(LISTENER))
+        listeners = await call.read()
+        assert [r.name for r in listeners.resources] == ["here"]
+        refusal = request(LISTENER, response_nonce=listeners.nonce)
+        refusal.error_detail.message = "cannot bind"
+        await call.write(refusal)
+        await call.done_writing()
+        assert (await status_of(call))[0] is grpc.StatusCode.OK
+        await ended(server)
+        assert (server.refusals, source.closed) == (1, 1)
+        assert source.token == "secret"
+
+    run(scenario, loop)
+
+
+def test_what_strangers_ask_for_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+    handled: list[DeltaRequest] = []
+    monkeypatch.setattr(Subscriptions, "handle", lambda _self, request: handled.append(request))
+
+    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+        call = dial()
+        await call.write(request(proxy_id="denied", resource_names_subscribe=["a"]))
+        assert (await status_of(call))[0] is grpc.StatusCode.PERMISSION_DENIED
+        assert handled == []
+
+    run(scenario)
+
+
+async def ended(server: XdsServer) -> None:
+    """The caller has its status before the server has closed the stream."""
+    async with asyncio.timeout(10):
+        while server.streams:  # noqa: ASYNC110 - there is no hook for it
+            await asyncio.sleep(0.005)
+
+
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize(
+    ("proxy_id", "code", "text"),
+    [
+        ("nobody", grpc.StatusCode.NOT_FOUND, 'proxy "nobody" is not registered'),
+        ("denied", grpc.StatusCode.PERMISSION_DENIED, "permission denied"),
+        ("broken", grpc.StatusCode.INTERNAL, "ValueError: a bug"),
+        ("leaving", grpc.StatusCode.UNAVAILABLE, "has ended"),
+        ("", grpc.StatusCode.INVALID_ARGUMENT, "node id"),
+    ],
+)
+def test_the_status_says_why(proxy_id: str, code: grpc.StatusCode, text: str) -> None:
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        call = dial()
+        await call.write(request(proxy_id=proxy_id))
+        found, details = await status_of(call)
+        assert found is code
+        assert text in details
+        await ended(server)
+
+    run(scenario)
+
+
+def test_streams_are_limited() -> None:
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        first = dial()
+        await first.write(request(proxy_id="gw"))
+        await first.read()
+        assert server.streams == 1
+        second = dial()
+        found, _ = await status_of(second)
+        assert found is grpc.StatusCode.RESOURCE_EXHAUSTED
+        first.cancel()
+
+    # One more than served may connect, so that the refusal can say why.
+    run(scenario, streams_max=1)
+
+
+@pytest.mark.parametrize("sends_request", [True, False])
+def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -> None:
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        async def connected(token: str, *, asks: bool = True) -> Any:
+            call = dial(metadata=((xds_stream.TOKEN_KEY, token),))
+            if asks:
+                await call.write(request(proxy_id="gw"))
+                assert (await call.read()).type_url == CLUSTER
+            return call
+
+        oldest = await connected("greedy")
+        newest = await connected("greedy", asks=sends_request)
+        await until(lambda: server.shared.slots.used == 2)
+        honest = await connected("honest")
+        full = (grpc.StatusCode.RESOURCE_EXHAUSTED, "this agent serves 2 proxies already")
+        assert await status_of(newest) == full
+        for token in ("greedy", "honest", "third"):
+            assert await status_of(await connected(token, asks=False)) == full
+        oldest.cancel()
+        honest.cancel()
+        await until(lambda: server.shared.slots.used == 0)
+
+    run(scenario, streams_max=2, acls=True)
+
+
+def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
+    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+        proxies = [dial(), dial()]
+        for proxy in proxies:
+            await proxy.write(request(proxy_id="gw"))
+            await proxy.read()
+        stranger = dial(metadata=((xds_stream.TOKEN_KEY, "invented"),))
+        assert (await status_of(stranger))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
+        assert all(proxy.cancel() for proxy in proxies), "they were still connected"
+
+    run(scenario, streams_max=2)
+
+
+def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_MAX", 1)
+    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.3)
+
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        silent = dial()
+        await until(lambda: server.streams == 1)
+        proxy = dial()
+        await proxy.write(request(proxy_id="gw"))
+        assert (await proxy.read()).type_url == CLUSTER
+        assert server.streams == 1  # the silent one had to go first
+        assert (await status_of(silent))[0] is grpc.StatusCode.DEADLINE_EXCEEDED
+
+    run(scenario)
+
+
+def test_port_in_use_is_an_error_that_names_it() -> None:
+    async def scenario(server: XdsServer, source: Source, _dial: Dial) -> None:
+        bind = f"127.0.0.1:{server.ports[0]}"
+        with pytest.raises(ProconsulError, match=bind):
+            await XdsServer(XdsConfig(binds=(bind,)), source.watch).start()
+
+    run(scenario)
+
+
+def test_stop_ends_streams() -> None:
+    async def scenario(server: XdsServer, source: Source, dial: Dial) -> None:
+        call = dial()
+        await call.write(request(proxy_id="gw"))
+        await call.read()
+        await server.stop()
+        assert (await status_of(call))[0] is not grpc.StatusCode.OK
+        async with asyncio.timeout(30):  # the stream's end may reach us before its clean-up ends
+            while source.closed != 1:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    run(scenario, stop_grace_s=0.05)
+
+
+def test_silent_streams_without_permissions_keep_no_proxy_waiting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 3600)
+
+    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+        for silent in [dial(metadata=(("x-consul-token", "denied"),)) for _ in range(20)]:
+            assert (await status_of(silent))[0] is grpc.StatusCode.PERMISSION_DENIED
+        proxy = dial()
+        await proxy.write(request(proxy_id="gw"))
+        assert (await proxy.read()).type_url == CLUSTER
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("limit", ["NAMES_BYTES_MAX", "ALL_NAMES_BYTES_MAX"])
+def test_subscriptions_are_limited_in_bytes(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(xds_stream, limit, 300_000)
+
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        call = dial()
+        for name in "ab":
+            await call.write(request(proxy_id="gw", resource_names_subscribe=[name * 200_000]))
+        assert (await status_of(call))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
+        await ended(server)
+        assert server.shared.names_bytes == 0
+
+    run(scenario)
+
+
+def test_streams_are_measured() -> None:
+    """Consul #14957, #15967."""
+
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        calls = [dial(), dial(metadata=(("x-consul-token", "secret"),))]
+        for call in calls:
+            await call.write(request(proxy_id="gw"))
+            await call.read()
+        measuring = asyncio.create_task(server.shared.measure())
+        await asyncio.sleep(0)
+        measuring.cancel()
+        for line in ('streams{version="v3"} 2', "streamsUnauthenticated 1", "streamStart_count 2"):
+            assert f"consul_xds_server_{line}\n" in server.shared.metrics.prometheus()
+
+    run(scenario, acls=True)
