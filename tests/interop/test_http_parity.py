@@ -127,7 +127,7 @@ UNLIKE = (
         (500, "Failed to join 127.0.0.1: "),
     ),
 )
-"""What `GROUPS` leaves out since it differs on purpose; docs/reference/divergence.md has those that users notice."""
+"""What `GROUPS` leaves out since it differs on purpose; divergence.md has those that users notice."""
 
 
 class Side:

@@ -10,6 +10,7 @@ import msgspec
 
 from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.domain.acl.authorizer import NOBODY, AllowAll, Authorizer
+from proconsul.domain.base import raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import UnknownIdError
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
@@ -209,6 +210,6 @@ def web_instance(tags: list[str] | None = None, status: str = "passing") -> c.Ch
 
 def dc1_state() -> f.FederationState:
     return f.FederationState(
-        datacenter="dc1", raw_updated_at=f.raw_time(1_700_000_000_000_000_005),
+        datacenter="dc1", raw_updated_at=raw_time(1_700_000_000_000_000_005),
         primary_modify_index=3, create_index=3, modify_index=3,
     )  # fmt: skip

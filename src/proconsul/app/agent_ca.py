@@ -29,4 +29,14 @@ def create_renewer(
     metric, remedy = "consul.agent.tls.ca.expiry", "run `proconsul tls ca rotate`"
     agent.certificates.uses.append(Use("agent CA", metric, remedy, lambda: tls.authority_pems[0]))
     identity, source = agent.settings.identity, config.addresses.rpc_bind[0]
-    return CertificateRenewer(core, identity, Path(config.data_dir), source, reload, issue)
+    return CertificateRenewer(
+        tls,
+        core.call,
+        core.router,
+        core.pool,
+        identity,
+        Path(config.data_dir),
+        source,
+        reload,
+        issue,
+    )

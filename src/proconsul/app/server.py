@@ -18,8 +18,10 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.versions import may_vote
 from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.primary.removal.enforcement import keep_out
 from proconsul.federation.status.port import FederationPort
+from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
 from proconsul.net.tls_config import TlsContexts
@@ -116,11 +118,22 @@ class Server:
             self.call,
             self.call_datacenter,
             lambda peers: self.network.gossip.servers_for(peers),  # noqa: PLW0108 - it is made below
+            WriteFence,
         )
+        self.federation: Federation | None = None
+        """The route through mesh gateways; None if servers reach each other directly."""
+        if config.mesh_gateway_federation and self.tls is not None:
+            self.federation = Federation(
+                self.context, self.tls, self._direct, lambda: self.network.gossip
+            )
         network = self.network = ServerNetwork(
-            self.context, self._protocols, self.router, self.tls, self._direct, self._member_event
+            self.context,
+            self._protocols,
+            self.router,
+            self._direct,
+            self.federation,
+            self._member_event,
         )
-        self.federation = network.federation
         self.lan, self.wan = network.gossip.lan, network.gossip.wan
         self._bootstrapper = Bootstrapper(
             identity,
@@ -138,7 +151,9 @@ class Server:
         )
         self._guard = QuorumGuard(self.context, self.raft, network.gossip.servers_for)
         self.views = RaftViews(self.raft, network.gossip.servers_for, self._guard.declines_vote)
-        self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
+        self.federation_port = FederationPort(
+            self.context, network, self.routes, self.tls, self.federation
+        )
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
         self.snapshots = Snapshots(
@@ -250,14 +265,16 @@ class Server:
             await asyncio.to_thread(self._recovery)
         await self.raft.start()
         await bootstrap_alone(self.config, self.raft, self._scope)
-        await self.network.start(self._scope, self.port.limiter)
+        await self.network.start(self._scope)
+        if self.federation is not None:
+            self.federation.start(self._scope, self.network.connections, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
         if takeover is not None:
             _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
-            "removal", partial(keep_out, self.context, self.network, self.port)
+            "removal", partial(keep_out, self.context, self.network, self.port, self.federation)
         )
         for subsystem in self.subsystems:
             for name, loop in subsystem.loops.items():

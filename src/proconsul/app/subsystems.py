@@ -51,12 +51,12 @@ def subsystems(server: Server) -> list[Subsystem]:
         certificate_authority(context, server.tls),
         agent_ca(context, server.raft, network, server.tls),
         enrolment(context, server.lan, network.router, server.tls),
+        virtual_ips(context),
         intention_migration(context, network.router),
         config_entries(context),
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
-        virtual_ips(context),
         key_value_store(context),
         sessions(context),
         streaming(

@@ -24,12 +24,13 @@ from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_ori
 
 import msgpack
 import msgspec
-from msgspec import UNSET, Raw, UnsetType
+from msgspec import UNSET, Raw, Struct, UnsetType
 from msgspec.structs import astuple
 
 from proconsul.domain.fields import Field, Tag, declared_fields, untagged
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
+from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
 from proconsul.wire.msgpack import unpack_large, unpack_text
 
 T = TypeVar("T")
@@ -319,3 +320,15 @@ def _builtin(value: object) -> object:
         raise TypeError(f"{type(value).__name__} cannot be encoded")
     fields = zip(value.__struct_encode_fields__, astuple(value), strict=True)
     return {key: item for key, item in fields if item is not UNSET}
+
+
+ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
+
+
+def raw_time(unix_ns: int) -> Raw:
+    """Returns a time field for Unix nanoseconds."""
+    return raw_bytes(encode_time(unix_ns))
+
+
+class ReportRecord(Struct, frozen=True, rename="pascal"):
+    """A part of a report, whose JSON has Consul's style of names."""

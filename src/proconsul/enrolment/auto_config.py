@@ -13,6 +13,7 @@ from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.claims import MappedClaims
+from proconsul.domain.base import raw_time
 from proconsul.domain.enrolment.auto_config import (
     TOKEN_DESCRIPTION,
     AutoConfigRequest,
@@ -22,7 +23,6 @@ from proconsul.domain.enrolment.auto_config import (
 )
 from proconsul.domain.enrolment.machines import Site
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.domain.federation.states import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc.filters import load_filter

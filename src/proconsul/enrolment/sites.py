@@ -10,7 +10,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment.agent_ca import AGENTS
 from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
-from proconsul.federation.transport import locator
+from proconsul.domain.federation import states
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
 from proconsul.util.address import Address
@@ -29,7 +29,7 @@ def primary_gateways(context: ServerContext) -> tuple[Address, ...]:
     """Returns the WAN addresses of the gateways that lead to this datacenter's servers, healthy or not."""
     state = context.store.federation.get(context.datacenter).value
     gateways = (state.mesh_gateways or ()) if state else ()
-    return locator.addresses(locator.exposed(gateways), wan=True)
+    return states.addresses(states.exposed(gateways), wan=True)
 
 
 class Sites:

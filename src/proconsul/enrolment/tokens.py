@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.base import raw_time
 from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, TOKEN_KINDS
-from proconsul.domain.federation.states import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.runtime.scheduler import run_steps

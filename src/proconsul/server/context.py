@@ -27,11 +27,10 @@ from proconsul.domain.system_metadata import (
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
-from proconsul.federation.primary.fence import WriteFence
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
@@ -71,6 +70,22 @@ class CallDatacenter(Protocol):
     ) -> ResponseT: ...
 
 
+class Fence(Protocol):
+    """Holds back writes to the data that all datacenters share. `app` supplies it."""
+
+    def admit(self) -> AbstractAsyncContextManager[None]:
+        """Surrounds such a write. Waits while the fence is closed, and then may raise `DomainError`."""
+
+    def paused(self) -> AbstractAsyncContextManager[None]:
+        """Surrounds a change that must not overlap with such writes. Raises `TimeoutError`."""
+
+    async def drain(self) -> None:
+        """Returns once all admitted writes are applied or have failed. Raises Raft's errors."""
+
+    def guard(self, endpoint: Endpoint) -> Endpoint:
+        """Returns the endpoint, surrounded by `admit` if its method is fenced."""
+
+
 class ServerContext:
     """The state of one server, its log, and the tools that all subsystems share."""
 
@@ -85,6 +100,7 @@ class ServerContext:
         call: RpcCaller,
         call_datacenter: CallDatacenter,
         servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
+        fence: Callable[[ServerContext], Fence],
     ) -> None:
         self.config, self.metrics = config, metrics
         self.datacenter = config.identity.datacenter
@@ -96,7 +112,7 @@ class ServerContext:
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry immediately then."""
         self.roles = RoleTracker(config.identity, store)
-        self.shared_writes = WriteFence(self)
+        self.shared_writes = fence(self)
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""
         self.call = call

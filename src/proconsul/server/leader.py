@@ -45,7 +45,7 @@ class LeaderRoutines:
     ) -> None:
         self._context, self._raft, self._lan = context, raft, lan
         self._readiness, self._subsystems = readiness, subsystems
-        self.members = MemberReconciler(context, lan, raft)
+        self.members = MemberReconciler(context, lan, raft, subsystems)
         self.is_over = False
         """If True, tasks of this term that still run must not change `readiness`."""
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.log.messages import MessageType
@@ -21,6 +21,7 @@ from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.admission import Replacements, admit
 from proconsul.server.operator.raft_members import RaftMembers
+from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 
@@ -32,7 +33,14 @@ QUEUE_MEMBERS = 1024
 class MemberReconciler:
     """Works during one term of leadership."""
 
-    def __init__(self, context: ServerContext, lan: GossipPool, raft: RaftNode) -> None:
+    def __init__(
+        self,
+        context: ServerContext,
+        lan: GossipPool,
+        raft: RaftNode,
+        subsystems: Sequence[Subsystem],
+    ) -> None:
+        self._subsystems = subsystems
         self._context, self._lan, self._raft = context, lan, raft
         self._raft_members = RaftMembers(context.config, raft, lan)
         self._replacements = Replacements(context, raft, lan)
@@ -166,7 +174,7 @@ class MemberReconciler:
         context = self._context
         meta = server_of(member)
         if meta is not None:
-            await admit(context, self._raft, meta, self._raft_members.joined)
+            await admit(context, self._raft, self._subsystems, meta, self._raft_members.joined)
             self._replacements.note(meta)
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(

@@ -1,23 +1,21 @@
-"""How a server finds and reaches other servers: by gossip, directly or through mesh gateways."""
+"""How a server finds and reaches other servers: by gossip, directly or through a tunnel."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
-from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.pool import PoolEvent
+from proconsul.gossip.transport import GossipTransport, SocketTransport
+from proconsul.net.stream import PushStream
 from proconsul.rpc.client.pool import ConnectionPool
-from proconsul.rpc.dialer import Dialer
+from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.server.gossip import ServerGossip
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.cluster.server_meta import ServerMeta
-    from proconsul.net.tls_config import TlsContexts
-    from proconsul.rpc.client.direct_dialer import DirectDialer
-    from proconsul.rpc.limits import ConnectionLimiter
     from proconsul.runtime.loops import EventLoop
     from proconsul.runtime.scope import TaskScope
     from proconsul.server.context import ServerContext
@@ -25,33 +23,47 @@ if TYPE_CHECKING:
 PING_S = 5.0
 
 
+class WanTunnel(Protocol):
+    """Carries RPC and gossip to servers to which there is no direct route. `app` supplies it."""
+
+    @property
+    def dialer(self) -> Dialer:
+        """Opens the connections of all calls, also within this datacenter."""
+
+    def wan_transport(self, plain: SocketTransport) -> GossipTransport:
+        """Returns the transport of the WAN pool, which takes ownership of `plain`."""
+
+    def reconnected(self, to: Destination) -> None:
+        """Is called when a lost connection has been replaced. It must not block."""
+
+    async def ingest_packets(self, stream: PushStream) -> None:
+        """Takes over a connection to the server port that carries gossip packets."""
+
+    async def ingest_stream(self, stream: PushStream) -> None:
+        """Takes over a connection to the server port that carries a gossip stream."""
+
+
 class ServerNetwork:
-    """Router, connections, gossip pools and, if they are used, mesh gateways."""
+    """The router, the connections and the gossip pools of a server."""
 
     def __init__(
         self,
         context: ServerContext,
         own: EventLoop,
         router: Router,
-        tls: TlsContexts | None,
-        direct: DirectDialer,
+        direct: Dialer,
+        tunnel: WanTunnel | None,
         on_member_event: Callable[[bool, PoolEvent], None],
     ) -> None:
         """`own` is the event loop of gossip. `on_member_event(is_wan, event)` sees its events."""
         self.router = router
-        self.dialer: Dialer = direct
+        self.dialer: Dialer = tunnel.dialer if tunnel else direct
         """Opens the connections of all calls."""
-        self.federation: Federation | None = None
-        """The way through mesh gateways; None if servers reach each other directly."""
-        if context.config.mesh_gateway_federation and tls is not None:
-            self.federation = Federation(context, tls, direct, lambda: self.gossip)
-            self.dialer = self.federation.dialer
-        federation = self.federation
         self.connections = ConnectionPool(
             self.dialer,
             context.metrics,
             batches=True,
-            on_reconnected=federation.reconnected if federation else None,
+            on_reconnected=tunnel.reconnected if tunnel else None,
             is_remote=lambda to: to.datacenter != context.datacenter,
         )
         self.gossip = ServerGossip(
@@ -59,18 +71,13 @@ class ServerNetwork:
             own,
             router,
             self.connections,
-            federation.wan_transport if federation else lambda plain: plain,
+            tunnel.wan_transport if tunnel else lambda plain: plain,
             on_member_event,
         )
 
-    async def start(self, scope: TaskScope, limiter: ConnectionLimiter) -> None:
-        """Joins both gossip pools. Raises `ProconsulError`, `OSError`.
-
-        `limiter` bounds the connections that other agents open to this server.
-        """
+    async def start(self, scope: TaskScope) -> None:
+        """Joins both gossip pools. Raises `ProconsulError`, `OSError`."""
         await self.gossip.start()
-        if self.federation is not None:
-            self.federation.start(scope, self.connections, limiter)
         _ = scope.supervise("flood-join", self.gossip.fill_wan_pool)
         _ = scope.supervise("router", self._rebalance)
 

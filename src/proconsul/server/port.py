@@ -17,13 +17,13 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
-    from proconsul.federation.transport.gateway_federation import Federation
     from proconsul.net.stream import PushStream
     from proconsul.net.tls_config import TlsContexts
     from proconsul.raft.node import RaftNode
     from proconsul.rpc.conditional import ConditionalReads
     from proconsul.rpc.forward import Forwarder
     from proconsul.server.context import ServerContext
+    from proconsul.server.network import WanTunnel
     from proconsul.server.operator.snapshots import Snapshots
     from proconsul.server.routes import ServerRoutes
     from proconsul.server.streaming.publisher import EventPublisher
@@ -43,7 +43,7 @@ class ServerPort:
         reads: ConditionalReads,
         raft: RaftNode,
         snapshots: Snapshots,
-        federation: Federation | None,
+        tunnel: WanTunnel | None,
         routes: ServerRoutes,
         publisher: EventPublisher,
     ) -> None:
@@ -66,8 +66,8 @@ class ServerPort:
             on_grpc=self._serve_grpc,
             on_raft=raft.serve,
             on_snapshot=snapshots.serve,
-            on_wan_packet=federation.ingest_packets if federation else _refuse,
-            on_wan_stream=federation.ingest_stream if federation else _refuse,
+            on_wan_packet=tunnel.ingest_packets if tunnel else _refuse,
+            on_wan_stream=tunnel.ingest_stream if tunnel else _refuse,
             on_insecure_rpc=self._serve_insecure_rpc,
             on_enrolment=partial(serve_enrolment, forwarder.dispatch) if config.agent_ca else None,
         )

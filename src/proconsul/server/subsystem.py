@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from msgspec import Struct, field
 
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.rpc.table import Endpoint
 from proconsul.server.replication.replicator import Replicator
 
@@ -30,6 +31,8 @@ class Subsystem(Struct, frozen=True):
     """Further leader routines, while this datacenter is the primary."""
     secondary_routines: Mapping[str, Work] = field(default_factory=dict)
     """Further leader routines, while it is a secondary."""
+    before_consul_joins: Callable[[ServerMeta], Awaitable[None]] | None = None
+    """Converts the state to the form that this server of Consul expects, before it is added to Raft."""
 
     def routines(self, *, is_primary: bool) -> dict[str, Work]:
         """Returns all routines of a leader. After a promotion, it runs `prepare` and starts them again."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import MutableSequence, Sequence
+from datetime import UTC, datetime
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -32,3 +33,10 @@ class Rng(Protocol):
     def sample(self, population: Sequence[T], k: int) -> list[T]: ...
     def shuffle(self, x: MutableSequence[Any]) -> None: ...
     def randbytes(self, n: int) -> bytes: ...
+
+
+def rfc3339(seconds: float) -> str | None:
+    """Formats Unix seconds. Returns None for 0, which means never."""
+    if not seconds:
+        return None
+    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")

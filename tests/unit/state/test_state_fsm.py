@@ -5,7 +5,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from proconsul.domain.base import bytes_of
+from proconsul.domain.base import bytes_of, raw_time
 from proconsul.domain.catalog.types import (
     CheckServiceNode,
     ConnectProxyConfig,
@@ -14,7 +14,7 @@ from proconsul.domain.catalog.types import (
     NodeService,
     RegisterRequest,
 )
-from proconsul.domain.federation.states import FederationState, FederationStateRequest, raw_time
+from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.domain.mesh.ca.types import CAConfiguration, CARequest, CARoot

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
-from proconsul.federation.transport.locator import exposed
+from proconsul.domain.federation.states import exposed
 
 _SPREAD_SERVERS = "Keep the servers on machines that do not fail together."
 _TEXTS = {

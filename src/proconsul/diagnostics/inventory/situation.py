@@ -9,10 +9,10 @@ from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList,
 from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.federation.states import exposed
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
-from proconsul.federation.transport.locator import exposed
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion

@@ -8,8 +8,7 @@ from msgspec import UNSET, Raw, UnsetType, field
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.base import GoStruct, Int64, Uint64
-from proconsul.domain.federation.states import ZERO_TIME
+from proconsul.domain.base import ZERO_TIME, GoStruct, Int64, Uint64
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.options import DCSpecificRequest, QueryMeta, QueryOptions, WriteRequest
 

@@ -15,9 +15,8 @@ from typing import Annotated, Any, TypeVar
 from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
 
-from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
+from proconsul.domain.base import NIL, ZERO_TIME, GoStruct, Int64, Uint64, bytes_of, raw_bytes
 from proconsul.domain.codec.json_view import DurationString
-from proconsul.domain.federation.states import ZERO_TIME
 from proconsul.domain.fields import Tag
 from proconsul.util import defaults
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated
 
 from msgspec import Raw
 
-from proconsul.domain.base import GoStruct, Uint64, bytes_of, raw_bytes
-from proconsul.domain.catalog.types import CheckServiceNode, HealthCheck
+from proconsul.domain.base import ZERO_TIME, GoStruct, Uint64, bytes_of
+from proconsul.domain.catalog.types import META_WAN_FEDERATION, CheckServiceNode, HealthCheck
 from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
-from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
+from proconsul.util.address import Address
+from proconsul.wire.gotime import decode_time
 
 FEDERATION_UPSERT = "upsert"
 FEDERATION_DELETE = "delete"
-
-ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
-
-
-def raw_time(unix_ns: int) -> Raw:
-    """Returns a time field for Unix nanoseconds."""
-    return raw_bytes(encode_time(unix_ns))
 
 
 class FederationState(GoStruct, frozen=True, gc=False):
@@ -113,3 +108,18 @@ class DialBackRequest(GoStruct, frozen=True, gc=False):
 
     source_datacenter: str = ""
     source_node: str = ""
+
+
+def exposed(nodes: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Returns the gateways that were started to carry servers' traffic, healthy or not."""
+    return [n for n in nodes if (n.service.meta or {}).get(META_WAN_FEDERATION) == "1"]
+
+
+def usable(nodes: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Returns the gateways that carry servers' traffic and have no critical check."""
+    return [node for node in exposed(nodes) if not node.is_critical]
+
+
+def addresses(nodes: Iterable[CheckServiceNode], *, wan: bool) -> tuple[Address, ...]:
+    """Returns the distinct addresses of `nodes`, sorted."""
+    return tuple(sorted({node.best_address(wan=wan) for node in nodes}))

@@ -6,6 +6,7 @@ import re
 from datetime import UTC, datetime
 from typing import ClassVar, NamedTuple
 
+from proconsul.domain.base import ReportRecord
 from proconsul.util.section import Section
 
 S3_SCHEME = "s3://"
@@ -87,3 +88,27 @@ def parse_name(file: str) -> SnapshotName | None:
         return None
     name = SnapshotName(taken, int(found[3]), found[1], found[4], found[5])
     return name if name.file == file else None
+
+
+class SavedSnapshot(ReportRecord, frozen=True):
+    """A verified snapshot. `location` is an S3 URL, or a path on `node`. `time` is RFC 3339."""
+
+    location: str
+    node: str
+    time: str
+    index: int
+    size_bytes: int
+
+
+class SnapshotsReport(ReportRecord, frozen=True):
+    """A server's schedule, and the last good snapshot of its datacenter."""
+
+    location: str
+    interval_seconds: int
+    retain: int
+    last: SavedSnapshot | None = None
+    age_seconds: int | None = None
+    failures: int = 0
+    """Consecutive attempts that failed. `reason` and `remedy` describe the last one."""
+    reason: str = ""
+    remedy: str = ""

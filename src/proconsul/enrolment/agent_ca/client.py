@@ -16,9 +16,9 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from proconsul.agent.core import AgentCore
 from proconsul.cluster import tls_files
 from proconsul.cluster.identity import Identity
+from proconsul.cluster.router import Router
 from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.agent_ca import (
     AgentName,
@@ -28,11 +28,14 @@ from proconsul.domain.enrolment.agent_ca import (
     TrustResponse,
 )
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.net.tls_config import TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import check_valid, claims_of, sign_request
 from proconsul.pki.certificates import CertificateError
 from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.insecure import InsecureCaller
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.throttle import LogDeduplicator
 
@@ -52,7 +55,10 @@ class CertificateRenewer:
 
     def __init__(
         self,
-        core: AgentCore,
+        tls: TlsContexts,
+        call: RpcCaller,
+        router: Router,
+        pool: ConnectionPool,
         identity: Identity,
         data_dir: Path,
         source: str,
@@ -64,10 +70,10 @@ class CertificateRenewer:
         `source` is the IP address to dial from, and `reload` puts the files into use. Only servers have
         `issue`, which signs without a leader.
         """
-        assert core.tls is not None
-        self._core, self._tls, self._datacenter = core, core.tls, identity.datacenter
+        self._tls, self._call_servers, self._router, self._pool = tls, call, router, pool
+        self._datacenter, self._node = identity.datacenter, identity.node_name
         self._data_dir, self._reload, self._issue = data_dir, reload, issue
-        self._without_certificate = InsecureCaller(core.tls, identity.domain, source)
+        self._without_certificate = InsecureCaller(tls, identity.domain, source)
         self._rng = random.SystemRandom()
         self._share = self._rng.uniform(*RENEW_AT_SHARE)
         self._renewed_s = 0.0
@@ -75,7 +81,7 @@ class CertificateRenewer:
         """The state of the CA that this process has carried out completely."""
         self._accepted_since = agent_ca.oldest_generation(self._bundle)
         """The generation of the oldest root under which open connections may have been verified."""
-        name = claims_of(core.tls.certificate_pem).name
+        name = claims_of(tls.certificate_pem).name
         own = identity.datacenter, identity.node_name.lower(), issue is not None
         if (name.datacenter, name.node.lower(), name.is_server) != own:
             raise ConfigError(
@@ -123,7 +129,7 @@ class CertificateRenewer:
             )
             with suppress(TimeoutError):  # a query that is repeated elsewhere would wait anew
                 async with asyncio.timeout(left_s + 1):
-                    if (await self._core.call(methods.AGENT_CA_TRUST, request)).index != index:
+                    if (await self._call_servers(methods.AGENT_CA_TRUST, request)).index != index:
                         return
 
     async def _check_in(self) -> int:
@@ -152,10 +158,10 @@ class CertificateRenewer:
         try:
             check_valid(request.certificate, datetime.now(UTC))
             async with asyncio.timeout(CALL_S):
-                return await self._core.call(method, request)
+                return await self._call_servers(method, request)
         except (ProconsulError, TimeoutError):
-            own = self._core.lan.local().name
-            known = [server.destination for server in self._core.router.servers(self._datacenter)]
+            own = self._node
+            known = [server.destination for server in self._router.servers(self._datacenter)]
             if not (others := [server for server in known if server.node != own]):
                 raise
         to, deadline = self._rng.choice(others), asyncio.get_running_loop().time() + CALL_S
@@ -195,8 +201,8 @@ class CertificateRenewer:
         """
         withdrawn = self._tls.mark_connections()
         await asyncio.sleep(DRAIN_S)
-        for datacenter in self._core.router.datacenters():
-            self._core.pool.retire(datacenter)
+        for datacenter in self._router.datacenters():
+            self._pool.retire(datacenter)
         await asyncio.sleep(DRAIN_S)
         withdrawn.set()
 

@@ -21,6 +21,14 @@ UNGUARDED = ("ACL.Login", "ACL.AuthMethodSet")
 """They wait for an issuer, which must not delay a handover. A login calls `admit` afterwards."""
 
 
+def open_handover(context: ServerContext) -> Handover | None:
+    """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
+    epoch = context.roles.refresh().latest.epoch
+    handover = context.store.metadata.get(HANDOVER).value
+    is_open = handover and not handover.error and handover.epoch > epoch
+    return handover if is_open and context.config.identity.is_primary else None
+
+
 class WriteFence:
     """Counts the shared writes in flight on the leader, and admits none during a handover."""
 
@@ -40,16 +48,6 @@ class WriteFence:
                 await self.drain()
             yield
 
-    def handover(self) -> Handover | None:
-        """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
-        context = self._context
-        epoch, handover = (
-            context.roles.refresh().latest.epoch,
-            context.store.metadata.get(HANDOVER).value,
-        )
-        is_open = handover and not handover.error and handover.epoch > epoch
-        return handover if is_open and context.config.identity.is_primary else None
-
     @asynccontextmanager
     async def admit(self) -> AsyncIterator[None]:
         """Surrounds a write. Check the datacenter's role inside, since it may change during the wait.
@@ -58,10 +56,10 @@ class WriteFence:
         """
         context, clock = self._context, asyncio.get_running_loop().time
         deadline = clock() + context.config.rpc_hold_s
-        while (handover := self.handover()) or self._pause.locked():
+        while (handover := open_handover(context)) or self._pause.locked():
             if not handover:
                 async with self._pause:
-                    if not self.handover():
+                    if not open_handover(context):
                         break
                 continue
             if clock() >= deadline:

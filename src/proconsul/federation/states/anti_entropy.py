@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 
 from proconsul.cluster.rate import Backoff
-from proconsul.domain.base import encode
+from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.states import (
@@ -21,7 +21,6 @@ from proconsul.domain.federation.states import (
     FEDERATION_UPSERT,
     FederationState,
     FederationStateRequest,
-    raw_time,
 )
 from proconsul.federation.states.ports import FederationServer
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX

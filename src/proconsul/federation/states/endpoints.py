@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o
-from proconsul.domain.base import is_nil
+from proconsul.domain.base import ZERO_TIME, is_nil, raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.federation import states as f
@@ -38,8 +38,8 @@ class FederationStateEndpoints:
             refuse(long_name(Datacenter=state.datacenter))
             if state.datacenter in self._context.roles.current.removed:
                 raise RequestError(f"{state.datacenter} was removed from the federation")
-            if is_nil(state.raw_updated_at) or state.raw_updated_at == f.ZERO_TIME:
-                state = replace(state, raw_updated_at=f.raw_time(self._context.unix_ns()))
+            if is_nil(state.raw_updated_at) or state.raw_updated_at == ZERO_TIME:
+                state = replace(state, raw_updated_at=raw_time(self._context.unix_ns()))
                 request = replace(request, state=state)
             _ = state.updated_at_ns  # raises if servers could not read it from the log
         elif request.op != f.FEDERATION_DELETE:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from proconsul.domain.errors import NO_LEADER
+from proconsul.domain.federation.states import addresses, usable
 from proconsul.federation.status import faults
 from proconsul.federation.status.causes import (
     Cause,
@@ -31,7 +32,7 @@ from proconsul.federation.status.diagnosis import (
 )
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
 from proconsul.federation.status.rows import state_json, unusable_json
-from proconsul.federation.transport.locator import Gateway, GatewaySource, addresses, usable
+from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.gossip.targets import is_encryption_mismatch
 from proconsul.rpc.dialer import Destination, DialStage
 from proconsul.runtime.scope import run_concurrently

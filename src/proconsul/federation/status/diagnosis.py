@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.federation.states import exposed
 from proconsul.federation.status.causes import Cause, Failure, Suspect, is_silent
 from proconsul.federation.status.faults import (
     GatewayGroup,
@@ -22,7 +23,7 @@ from proconsul.federation.status.faults import (
     restart_agent,
 )
 from proconsul.federation.status.probe import ProbeOutcome
-from proconsul.federation.transport.locator import Gateway, GatewaySource, exposed
+from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.rpc.dialer import DialStage
 
 _THEIR_CERTIFICATE = {Cause.EXPIRED, Cause.UNKNOWN_AUTHORITY, Cause.MISSING_NAME}

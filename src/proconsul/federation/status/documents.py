@@ -11,14 +11,14 @@ from pathlib import Path
 import msgspec
 
 from proconsul import VERSION
-from proconsul.domain.base import prepared
+from proconsul.domain.base import ReportRecord, prepared
 from proconsul.domain.catalog.types import CRITICAL, CheckServiceNode
 from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.federation.status import reports
 from proconsul.federation.status.port import FederationPort
 from proconsul.federation.status.probe import GATEWAYS_MAX
-from proconsul.federation.status.rows import rfc3339
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
@@ -26,6 +26,7 @@ from proconsul.server.replication.replicator import ReplicationStatus, Replicato
 from proconsul.server.takeover import raft_directory
 from proconsul.telemetry.metrics import INTERVAL_S, Interval
 from proconsul.util.address import host_port
+from proconsul.util.clock import rfc3339
 
 OUTPUT_CHARS_MAX = 300
 _BLOCK_BYTES = 512
@@ -38,7 +39,7 @@ _CHARTS = (
 )
 
 
-def encoded(report: reports.ReportRecord) -> ServerReport:
+def encoded(report: ReportRecord) -> ServerReport:
     """Returns the report as the response of an RPC."""
     return ServerReport(to_json(report).decode())
 
@@ -80,7 +81,7 @@ async def details(
     context: ServerContext,
     raft: RaftNode,
     views: RaftViews,
-    snapshots: reports.SnapshotsReport | None,
+    snapshots: SnapshotsReport | None,
 ) -> reports.ServerDetails:
     """Returns what only this server knows about itself."""
     data_dir = context.config.data_dir

@@ -23,6 +23,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.states.replication import federation_state_replicator
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
+from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.targets import is_encryption_mismatch
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
@@ -53,10 +54,11 @@ class FederationPort:
         network: ServerNetwork,
         routes: ServerRoutes,
         tls: TlsContexts | None,
+        federation: Federation | None = None,
     ) -> None:
         self._context, self._gossip, self._routes = context, network.gossip, routes
-        self.dialer, self._federation = network.dialer, network.federation
-        locator = self.locator = network.federation.locator if network.federation else None
+        self.dialer, self._federation = network.dialer, federation
+        locator = self.locator = federation.locator if federation else None
         identity = context.config.identity
         self.datacenter = identity.datacenter
         self.node, self.domain = identity.node_name, identity.domain

@@ -7,13 +7,11 @@ field needs a default. The responses of the HTTP API are made from these types i
 
 from __future__ import annotations
 
-from msgspec import Struct, field
+from msgspec import field
 
+from proconsul.domain.base import ReportRecord
+from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import RaftServer
-
-
-class ReportRecord(Struct, frozen=True, rename="pascal"):
-    """A part of a report, whose JSON has Consul's style of names."""
 
 
 class Peer(ReportRecord, frozen=True):
@@ -135,30 +133,6 @@ class MetricSeries(ReportRecord, frozen=True):
     unit: str
     points: list[tuple[int, float]]
     """Unix seconds and values, the oldest first."""
-
-
-class SavedSnapshot(ReportRecord, frozen=True):
-    """A verified snapshot. `location` is an S3 URL, or a path on `node`. `time` is RFC 3339."""
-
-    location: str
-    node: str
-    time: str
-    index: int
-    size_bytes: int
-
-
-class SnapshotsReport(ReportRecord, frozen=True):
-    """A server's schedule, and the last good snapshot of its datacenter."""
-
-    location: str
-    interval_seconds: int
-    retain: int
-    last: SavedSnapshot | None = None
-    age_seconds: int | None = None
-    failures: int = 0
-    """Consecutive attempts that failed. `reason` and `remedy` describe the last one."""
-    reason: str = ""
-    remedy: str = ""
 
 
 class ServerDetails(ReportRecord, frozen=True):

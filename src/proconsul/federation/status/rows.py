@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from typing import Any
 
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, CheckServiceNode
-from proconsul.domain.federation.states import FederationState
+from proconsul.domain.federation.states import FederationState, usable
 from proconsul.federation.status.causes import Cause, failure_of
-from proconsul.federation.transport.locator import Gateway, usable
+from proconsul.federation.transport.locator import Gateway
 from proconsul.server.replication.replicator import ReplicationStatus
+from proconsul.util.clock import rfc3339
 from proconsul.util.errors import ProconsulError
 
 
@@ -30,13 +30,6 @@ def replication_json(status: ReplicationStatus | None) -> dict[str, Any] | None:
         "LagStates": status.lag,
         "LagIndexes": status.lag_indexes,
     }
-
-
-def rfc3339(seconds: float) -> str | None:
-    """Formats Unix seconds. Returns None for 0, which means never."""
-    if not seconds:
-        return None
-    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
 def state_json(state: FederationState | None) -> dict[str, Any] | None:

@@ -26,8 +26,8 @@ from enum import Enum
 from msgspec import Struct
 from typing_extensions import override
 
-from proconsul.domain.catalog.types import META_WAN_FEDERATION, CheckServiceNode
-from proconsul.domain.federation.states import FederationState
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.federation.states import FederationState, addresses, exposed, usable
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 
@@ -64,21 +64,6 @@ class Gateway(Struct, frozen=True, order=True):
     @override
     def __str__(self) -> str:
         return host_port(self.address)
-
-
-def exposed(nodes: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
-    """Returns the gateways that were started to carry servers' traffic, healthy or not."""
-    return [n for n in nodes if (n.service.meta or {}).get(META_WAN_FEDERATION) == "1"]
-
-
-def usable(nodes: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
-    """Returns the gateways that carry servers' traffic and have no critical check."""
-    return [node for node in exposed(nodes) if not node.is_critical]
-
-
-def addresses(nodes: Iterable[CheckServiceNode], *, wan: bool) -> tuple[Address, ...]:
-    """Returns the distinct addresses of `nodes`, sorted."""
-    return tuple(sorted({node.best_address(wan=wan) for node in nodes}))
 
 
 class GatewayLocator:

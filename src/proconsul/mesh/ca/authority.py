@@ -13,7 +13,7 @@ import uuid
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
-from proconsul.domain.federation.states import raw_time
+from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca import types as ca

@@ -18,8 +18,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.domain.base import raw_time
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.states import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.config import AuthorityConfig

@@ -13,7 +13,7 @@ import time
 
 from msgspec.structs import replace
 
-from proconsul.domain.federation.states import raw_time
+from proconsul.domain.base import raw_time
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.options import DCSpecificRequest

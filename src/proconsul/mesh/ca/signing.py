@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.domain.federation.states import raw_time
+from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca import types as ca

@@ -12,13 +12,13 @@ import math
 
 from proconsul.cluster.router import Router
 from proconsul.domain.catalog.nearest import RANKING, WINDOW, Neighbor, rank
+from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.config_entries.service_failover import (
     NEAREST,
     SERVICE_FAILOVER,
     ServiceFailoverConfigEntry,
 )
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.transport.locator import exposed
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.routing.outages import PROBED_MAX, SERVERS_MAX, PingDestination

@@ -100,4 +100,9 @@ def intention_migration(context: ServerContext, router: Router) -> Subsystem:
             if not context.store.intentions.is_migrated:
                 await check()
 
-    return Subsystem([], prepare=check, primary_routines={"intention-migration": watch})
+    return Subsystem(
+        [],
+        prepare=check,
+        primary_routines={"intention-migration": watch},
+        before_consul_joins=lambda server: migrate_for(context, [server]),
+    )

@@ -15,7 +15,6 @@ from typing import Any
 
 from msgspec import msgpack
 
-from proconsul.agent.local_state import LocalState
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
@@ -43,6 +42,7 @@ from proconsul.mesh.proxycfg.ingress_gateway import ingress_gateway_snapshot
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.mesh_gateway import mesh_gateway_snapshot
 from proconsul.mesh.proxycfg.queries import ProxyQueries
+from proconsul.mesh.proxycfg.registry import ProxyRegistry
 from proconsul.mesh.proxycfg.sidecar import sidecar_snapshot
 from proconsul.mesh.proxycfg.standby import ProxyState, Standby
 from proconsul.mesh.proxycfg.terminating_gateway import terminating_gateway_snapshot
@@ -157,16 +157,16 @@ class ProxySource:
         self,
         environment: ProxyEnvironment,
         queries: ProxyQueries,
-        state: LocalState,
+        registry: ProxyRegistry,
         default_token: Callable[[], str],
         authorizer: Callable[[str], Awaitable[Authorizer]],
     ) -> None:
         """`default_token` reads for proxies that were registered without a token. `authorizer` says what
         the token that an Envoy shows may do."""
-        self._environment, self._queries, self._state = environment, queries, state
+        self._environment, self._queries, self._registry = environment, queries, registry
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
-        self._standby = Standby(queries, state, self._registered_token, self._refresh)
+        self._standby = Standby(queries, registry, self._registered_token, self._refresh)
 
     async def run(self) -> None:
         """Prepares the proxies that have no Envoy yet, until it is cancelled."""
@@ -195,7 +195,7 @@ class ProxySource:
         self, proxy_id: str, token: str, state: ProxyState
     ) -> AsyncGenerator[ResourceSet, None]:
         inputs, builder = state.inputs, _Builder(self._shared)
-        unsubscribe = self._state.subscribe(inputs.changed.set)
+        unsubscribe = self._registry.subscribe(inputs.changed.set)
         resources, logged = ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         if state.token != self._registered_token(proxy_id):
@@ -239,13 +239,13 @@ class ProxySource:
             unsubscribe()
 
     def _registered_token(self, proxy_id: str) -> str:
-        return self._state.service_token(proxy_id) or self._default_token()
+        return self._registry.service_token(proxy_id) or self._default_token()
 
     async def _gained_defaults(self, proxy: NodeService) -> bool:
         """A first configuration without the defaults would replace the listeners of a running Envoy."""
         if self._environment.wait_for_defaults is not None:
             await self._environment.wait_for_defaults(proxy.id)
-        return self._state.service(proxy.id) is not proxy
+        return self._registry.service(proxy.id) is not proxy
 
     async def _banner(
         self, proxy: NodeService, envoy_token: str, reading_token: str
@@ -300,7 +300,7 @@ class ProxySource:
         return service
 
     def _registered(self, proxy_id: str) -> NodeService:
-        service = self._state.service(proxy_id)
+        service = self._registry.service(proxy_id)
         if service is None:
             raise UnknownProxyError(
                 f'unknown proxy ID "{proxy_id}": register it with this agent '

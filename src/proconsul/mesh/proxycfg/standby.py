@@ -14,10 +14,10 @@ from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 
-from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.types import NodeService
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQueries
+from proconsul.mesh.proxycfg.registry import ProxyRegistry
 from proconsul.runtime.time_limit import wait_for_event
 
 PROXIES_MAX = 256
@@ -45,11 +45,11 @@ class Standby:
     def __init__(
         self,
         queries: ProxyQueries,
-        local: LocalState,
+        registry: ProxyRegistry,
         registered_token: Callable[[str], str],
         refresh: Callable[[NodeService, ProxyState], Awaitable[None]],
     ) -> None:
-        self._queries, self._local = queries, local
+        self._queries, self._registry = queries, registry
         self._registered_token, self._refresh = registered_token, refresh
         self._scope = queries.scope
         self._kept: dict[str, tuple[ProxyState, asyncio.Task[None]]] = {}
@@ -58,12 +58,12 @@ class Standby:
 
     async def run(self, is_proxy: Callable[[NodeService], bool]) -> None:
         """Follows the agent's registrations until it is cancelled."""
-        unsubscribe = self._local.subscribe(self._changed.set)
+        unsubscribe = self._registry.subscribe(self._changed.set)
         try:
             while True:
                 self._changed.clear()
                 await asyncio.sleep(SCAN_S)
-                for proxy in filter(is_proxy, self._local.services().values()):
+                for proxy in filter(is_proxy, self._registry.services().values()):
                     is_owned = proxy.id in self._kept or proxy.id in self._streams
                     if not is_owned and len(self._kept) < PROXIES_MAX:
                         self._keep(proxy.id, self._new_state(proxy))
@@ -111,9 +111,9 @@ class Standby:
 
     async def _follow(self, proxy_id: str, state: ProxyState) -> None:
         changed = state.inputs.changed
-        unsubscribe = self._local.subscribe(changed.set, proxy_id)
+        unsubscribe = self._registry.subscribe(changed.set, proxy_id)
         try:
-            while (proxy := self._local.service(proxy_id)) and self._is_valid(state, proxy):
+            while (proxy := self._registry.service(proxy_id)) and self._is_valid(state, proxy):
                 changed.clear()
                 await self._refresh(proxy, state)
                 await asyncio.sleep(PAUSE_S)

@@ -7,9 +7,11 @@ from functools import partial
 from ipaddress import IPv4Address
 
 from proconsul.acl.filtering import AclFilter
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
+from proconsul.domain.levels import Level
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams, resolve
@@ -162,6 +164,11 @@ def _check_manual(addresses: set[str]) -> None:
 def virtual_ips(context: ServerContext) -> Subsystem:
     """The methods for transparent proxies, and the routine that assigns addresses."""
     addresses = VirtualIPs(context)
+
+    async def enable_for_consul(_: ServerMeta) -> None:
+        if context.level() is Level.CONSUL_1_16:
+            await allocation.enable(context)
+
     return Subsystem(
         [
             Endpoint(methods.CATALOG_VIRTUAL_IP, Cost.POINT, addresses.lookup),
@@ -175,4 +182,5 @@ def virtual_ips(context: ServerContext) -> Subsystem:
             Endpoint(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, Cost.WRITE, addresses.assign),
         ],
         leader_routines={"virtual-ips": partial(allocation.run, context)},
+        before_consul_joins=enable_for_consul,
     )

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.federation.states import raw_time
+from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint

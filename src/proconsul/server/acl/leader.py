@@ -16,9 +16,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import encode
+from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.federation.states import raw_time
 from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import SERVER_TOKEN

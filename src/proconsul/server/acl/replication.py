@@ -16,9 +16,8 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import UNSET, Raw
 
 from proconsul.domain.acl.requests import ACLReplicationStatus
-from proconsul.domain.base import encode
+from proconsul.domain.base import ZERO_TIME, encode, raw_time
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.federation.states import ZERO_TIME, raw_time
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replicated import (
     ReplicatedKind,

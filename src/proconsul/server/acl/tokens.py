@@ -15,10 +15,9 @@ from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import is_of_service, linked_policies, valid_policies
-from proconsul.domain.base import NIL
+from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
-from proconsul.domain.federation.states import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint

@@ -14,14 +14,13 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import level_of, may_vote
 from proconsul.domain.levels import Level
 from proconsul.gossip.pool import GossipPool
-from proconsul.mesh.intentions.migration import migrate_for
-from proconsul.mesh.virtual_ips import allocation
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.reconcile import live_owner
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import CHANGE_S
+from proconsul.server.subsystem import Subsystem
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.util.errors import ProconsulError
@@ -38,6 +37,7 @@ TRANSFER_S = 2.0
 async def admit(
     context: ServerContext,
     raft: RaftNode,
+    subsystems: Iterable[Subsystem],
     server: ServerMeta,
     add: Callable[[ServerMeta], Awaitable[None]],
 ) -> None:
@@ -55,9 +55,9 @@ async def admit(
         await context.barrier()  # for the writes that were proposed during the first check
         if not await _fits(context, server):
             return
-        if context.level() is Level.CONSUL_1_16:
-            await allocation.enable(context)
-        await migrate_for(context, [server])
+        for subsystem in subsystems:
+            if subsystem.before_consul_joins is not None:
+                await subsystem.before_consul_joins(server)
         if _has_own_entries(context):
             # The last snapshot may have what was deleted since, and Consul skips our own log entries.
             await raft.snapshot(keep_trailing=False)

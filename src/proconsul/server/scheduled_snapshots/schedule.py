@@ -14,14 +14,17 @@ from proconsul.cluster.rate import Signal
 from proconsul.domain.base import prepared
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
-from proconsul.federation.status.reports import SavedSnapshot, SnapshotsReport
-from proconsul.federation.status.rows import rfc3339
+from proconsul.domain.operator.scheduled_snapshots import (
+    SavedSnapshot,
+    SnapshotSchedule,
+    SnapshotsReport,
+)
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
 from proconsul.server.subsystem import Subsystem
+from proconsul.util.clock import rfc3339
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.server.snapshot")

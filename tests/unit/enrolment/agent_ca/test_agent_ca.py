@@ -111,7 +111,9 @@ class Agents:
             await pool.join([f"{LOOPBACK}:{other.local().address[1]}"])
         assert core.tls is not None
         reload = partial(core.tls.reload, tls)
-        renewer = renewal.CertificateRenewer(core, own, data, LOOPBACK, reload, issue)
+        renewer = renewal.CertificateRenewer(
+            core.tls, core.call, core.router, core.pool, own, data, LOOPBACK, reload, issue
+        )
         self.scopes[node] = TaskScope(node)
         _ = self.scopes[node].spawn("renewal", renewer.run())
         await until(lambda: self.has_confirmed(own.datacenter, node))

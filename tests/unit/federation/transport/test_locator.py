@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from proconsul.domain.federation.states import addresses, usable
 from proconsul.federation.transport.locator import (
     ADDRESSES_MAX,
     FAILURE_MEMORY_S,
@@ -16,8 +17,6 @@ from proconsul.federation.transport.locator import (
     Gateway,
     GatewayLocator,
     GatewaySource,
-    addresses,
-    usable,
 )
 from tests.support.federation_support import gateway_node, state
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.base import ZERO_TIME, raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
@@ -143,8 +144,8 @@ def test_rounds_copy_and_the_status_says_up_to_where() -> None:
     status = replication.status()
     assert (status.replicated_index, status.replicated_role_index) == (7, 7)
     assert (status.replicated_token_index, status.replication_type) == (7, "tokens")
-    assert status.raw_last_success == acl.raw_time(1_600_000_000 * 1_000_000_000)
-    assert (status.raw_last_error, status.running) == (acl.ZERO_TIME, False)
+    assert status.raw_last_success == raw_time(1_600_000_000 * 1_000_000_000)
+    assert (status.raw_last_error, status.running) == (ZERO_TIME, False)
 
 
 def test_hidden_secrets_are_never_committed() -> None:
@@ -155,7 +156,7 @@ def test_hidden_secrets_are_never_committed() -> None:
     )
     assert "does not grant acl:write" in replication.loops["token"].status.last_error
     assert run_to_completion(secondary.rows.tokens(local=True, global_=True)).value == []
-    assert replication.status().raw_last_error != acl.ZERO_TIME
+    assert replication.status().raw_last_error != ZERO_TIME
 
 
 def test_a_missing_token_is_reported_and_nothing_is_asked() -> None:

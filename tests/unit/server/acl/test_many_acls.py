@@ -10,8 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import NIL
-from proconsul.domain.federation.states import raw_time
+from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc.table import Call
 from proconsul.server.acl.checks import rows_of_token

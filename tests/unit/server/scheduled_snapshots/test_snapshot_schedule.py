@@ -8,11 +8,14 @@ from proconsul.app.debug_config import debug_config
 from proconsul.cli.main import main
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
-from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+from proconsul.domain.operator.scheduled_snapshots import (
+    SavedSnapshot,
+    SnapshotSchedule,
+    SnapshotsReport,
+)
 from proconsul.federation.status.overview.advice import advise
 from proconsul.federation.status.overview.findings import State
 from proconsul.federation.status.overview.server_rows import Overview, ServerRow
-from proconsul.federation.status.reports import SavedSnapshot, SnapshotsReport
 from proconsul.server.scheduled_snapshots.schedule import ScheduleState
 
 

@@ -6,8 +6,7 @@ from typing import Annotated, Any
 
 from msgspec import Raw, field
 
-from proconsul.domain.base import GoStruct, Int64, Uint64, bytes_of
-from proconsul.domain.federation.states import ZERO_TIME
+from proconsul.domain.base import ZERO_TIME, GoStruct, Int64, Uint64, bytes_of
 from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.wire.gotime import decode_time

@@ -21,6 +21,7 @@ from proconsul.domain.federation.promotion import (
     PromotionPlan,
 )
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
+from proconsul.federation.primary.fence import open_handover
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.context import ServerContext
@@ -39,7 +40,7 @@ async def begin(context: ServerContext, plan: PromotionPlan) -> None:
 
     def start(_stored: Handover | None) -> Handover:
         _require_epoch(context, plan.epoch)
-        running = context.shared_writes.handover()
+        running = open_handover(context)
         if running and running.target != plan.target:
             raise DomainError(f"{running.target} is being promoted: try again when that has ended")
         return running or Handover(
@@ -69,7 +70,7 @@ def _require_epoch(context: ServerContext, epoch: int) -> Roles:
 async def drive_forever(context: ServerContext) -> None:
     """Finishes or gives up each handover, including one that a former leader began."""
     while True:
-        if handover := context.shared_writes.handover():
+        if handover := open_handover(context):
             await _drive(context, handover)
         else:
             await next_change((context.store.metadata.get(HANDOVER).watch,))

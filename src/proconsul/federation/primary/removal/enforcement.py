@@ -16,6 +16,7 @@ from proconsul.domain.federation.states import (
 )
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.invitations import revoke_datacenter
+from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -28,7 +29,9 @@ log = logging.getLogger("proconsul.federation")
 RECHECK_S, RETRY_S = 600.0, 2.0
 
 
-async def keep_out(context: ServerContext, network: ServerNetwork, port: ServerPort) -> None:
+async def keep_out(
+    context: ServerContext, network: ServerNetwork, port: ServerPort, federation: Federation | None
+) -> None:
     """Refuses the certificates and the WAN members of removed datacenters. Runs on every server."""
     applied = frozenset[str]()
     while True:
@@ -42,8 +45,8 @@ async def keep_out(context: ServerContext, network: ServerNetwork, port: ServerP
             await network.gossip.wan.exclude(tuple(f".{name}" for name in removed))
         for name in removed - applied:
             network.connections.disconnect(name)
-            if network.federation is not None and network.federation.transport is not None:
-                network.federation.transport.retire(name)
+            if federation is not None and federation.transport is not None:
+                federation.transport.retire(name)
         applied = removed
 
 

@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 from msgspec import field
 
+from proconsul.domain.base import ReportRecord
 from proconsul.federation.status import blame
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview import matrix_rows as rows
 from proconsul.federation.status.overview.findings import Freshness, Problem, State, worst
-from proconsul.federation.status.reports import ReportRecord
 
 _LINK, _VIEW = "link", "view"
 _TITLES = {

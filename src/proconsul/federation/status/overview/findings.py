@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
 
-from proconsul.federation.status.reports import Probe, ReportRecord
+from proconsul.domain.base import ReportRecord
+from proconsul.federation.status.reports import Probe
 from proconsul.rpc.dialer import DialStage
 
 DENIED = "missing-rights"

@@ -24,7 +24,7 @@ from proconsul.federation.status.overview.findings import (
     worst,
 )
 from proconsul.federation.status.reports import DatacenterProbe, ProbeReport
-from proconsul.federation.status.rows import rfc3339
+from proconsul.util.clock import rfc3339
 
 OVERDUE_S = 5.0
 """If the route is cut, an older report counts as outdated, even before the next request has failed."""

@@ -6,14 +6,10 @@ from collections.abc import Sequence
 
 from msgspec import field
 
+from proconsul.domain.base import ReportRecord
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview.findings import Freshness, Problem, State
-from proconsul.federation.status.reports import (
-    DatacenterProbe,
-    RegisteredGateway,
-    ReplicaProgress,
-    ReportRecord,
-)
+from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
 from proconsul.server.replication.replicator import remedy_for, token_hint
 
 Finding = tuple[State, Problem | None]

@@ -8,17 +8,13 @@ from typing import Self
 
 from msgspec import field
 
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
+from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.federation.status.overview.findings import Freshness, Problem, State
-from proconsul.federation.status.reports import (
-    Disk,
-    MetricSeries,
-    RaftProgress,
-    ReportRecord,
-    SnapshotsReport,
-)
-from proconsul.federation.status.rows import rfc3339
+from proconsul.federation.status.reports import Disk, MetricSeries, RaftProgress
+from proconsul.util.clock import rfc3339
 
 
 class Severity(StrEnum):

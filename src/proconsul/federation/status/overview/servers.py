@@ -27,9 +27,9 @@ from proconsul.federation.status.overview.server_rows import (
     Severity,
 )
 from proconsul.federation.status.reports import ServerDetails
-from proconsul.federation.status.rows import rfc3339
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
+from proconsul.util.clock import rfc3339
 
 _STATES = {
     Severity.CRITICAL: State.FAILS,

@@ -6,13 +6,13 @@ import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation import history as h
 from proconsul.federation.status.overview.client import ProbeClient, ProbeResult
 from proconsul.federation.status.overview.findings import Freshness, Problem
-from proconsul.federation.status.reports import ReportRecord
-from proconsul.federation.status.rows import rfc3339
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
+from proconsul.util.clock import rfc3339
 
 SERVERS_MAX = 5
 """How many servers of a datacenter are asked."""
