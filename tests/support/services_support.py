@@ -15,8 +15,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
-from proconsul.rpc.methods import Empty
-from proconsul.rpc.table import Method
+from proconsul.rpc.table import Empty, Method
 from proconsul.util.errors import ProconsulError, RemoteError
 
 NODE = NodeIdentity("dc1", "web", "11111111-2222-3333-4444-555555555555", "10.0.0.1")

@@ -37,11 +37,6 @@ class _TxnErrors(GoStruct, frozen=True, gc=False):
     errors: list[TxnError] | None = None
 
 
-def is_routine(method: Method) -> bool:
-    """Returns True if only the denials of a method are recorded."""
-    return method.is_read or method in objects.ROUTINE
-
-
 class RpcAudit:
     """The audit log's view of RPC. `store` is None on a client agent."""
 
@@ -72,7 +67,7 @@ class RpcAudit:
         respond: Respond,
     ) -> list[bytes]:
         """Returns or raises what `admit(respond)` does, and records the call."""
-        event = AuditEvent("RPCEvent", time.time_ns(), is_routine=is_routine(method))
+        event = AuditEvent("RPCEvent", time.time_ns(), is_routine=method.is_routine)
         request = None
 
         async def observe(decoded: Any, encoded: bytes) -> list[bytes]:
@@ -84,7 +79,7 @@ class RpcAudit:
 
         try:
             parts = await admit(observe)
-            if not event.is_routine or method in outcomes.DENIED_IN_RESPONSE:
+            if not event.is_routine or method.denies_in_response:
                 is_txn = method in (methods.TXN_APPLY, methods.TXN_READ)
                 shape: Any = _TxnErrors if is_txn else method.response
                 with suppress(ProconsulError):  # the response of another server is passed on anyway

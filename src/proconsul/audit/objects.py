@@ -42,12 +42,6 @@ from proconsul.util.errors import ProconsulError
 if TYPE_CHECKING:
     from proconsul.state.store import Store
 
-ROUTINE = frozenset[Method]({
-    m.COORDINATE_UPDATE, m.SESSION_RENEW, m.ACL_REPLICATION_STATUS, m.INTERNAL_REPLICATION_PROBLEMS,
-    m.OPERATOR_SERVER_HEALTH, m.OPERATOR_AUTOPILOT_STATE,
-})  # fmt: skip
-"""Heartbeats, and reads that are routed like writes. Only their denials are recorded."""
-
 _LINKS = "policies roles service_identities node_identities templated_policies"
 FIELDS: dict[type, str] = {
     KVSRequest: "op dir_ent.key dir_ent.session",

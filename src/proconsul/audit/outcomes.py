@@ -48,8 +48,6 @@ _BY_PHRASE = (
     Outcome("failure", "rate limit exceeded"),
     Outcome("failure", BUSY),
 )
-DENIED_IN_RESPONSE = frozenset[Method]({m.TXN_READ, m.ACL_TOKEN_READ, m.ACL_GET})
-"""Reads that report a denial or an unknown token without an error."""
 
 
 def of_message(message: str, default: Outcome = FAILURE) -> Outcome:

@@ -32,7 +32,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.server.enrolment import ALPN, CALL_S
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Empty, Method, RequestT, ResponseT
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -133,7 +133,7 @@ def _contacts(line: InvitationLine, via: Sequence[Address]) -> list[_Contact]:
 
 async def _fetch_roots(contact: _Contact, pins: Sequence[bytes]) -> tuple[str, ...]:
     try:
-        offered = await _call(contact, (), methods.ENROLMENT_ROOTS, methods.Empty())
+        offered = await _call(contact, (), methods.ENROLMENT_ROOTS, Empty())
     except RemoteError:
         # The peer is not authenticated, so its message must not reach the operator as advice.
         raise ProconsulError("it did not send its CA certificates") from None

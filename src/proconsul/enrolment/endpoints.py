@@ -17,7 +17,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import invitations, provisioning, tokens
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.throttle import Throttle
@@ -77,7 +77,7 @@ class _Endpoints:
             )
         return await self._auto_config.enrol(request)
 
-    async def roots(self, _request: methods.Empty, _call: Call) -> str:
+    async def roots(self, _request: Empty, _call: Call) -> str:
         """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
         return (
             "".join(self._tls.authority_pems) if self._tls and self._context.config.agent_ca else ""

@@ -26,7 +26,7 @@ from proconsul.domain.codec.decoding import (
 )
 from proconsul.domain.log.loose_fields import check_loose_fields
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, count_request_values
-from proconsul.rpc.methods import ACL_POLICY_RESOLVE, ACL_ROLE_RESOLVE, METHODS
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
@@ -132,8 +132,7 @@ class Admission:
             is_huge = len(body) > REQUEST_BYTES_MAX
             token = await compute(token_in, body) if is_huge else token_in(body)
             authorizer = await self._resolve_authorizer(token)
-        # A token needs no permission to resolve its own links, and it may have thousands.
-        if is_huge or not token or method not in (ACL_POLICY_RESOLVE, ACL_ROLE_RESOLVE):
+        if is_huge or not token or not method.lists_own_links:
             require_for_large_request(authorizer)
         return token
 
@@ -165,7 +164,7 @@ def _limited_wait(
 
 def charge_response(method: str, size: int) -> None:
     """Counts bytes of the long response to a read for the current request. Raises `BusyError`."""
-    if method in METHODS and METHODS[method].is_read:
+    if policy_of(method).is_read:
         charge(size)
 
 

@@ -23,7 +23,7 @@ from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, Revalidated, TaggedRead, etag_of
 from proconsul.rpc.forward import Encoded, Forwarder
 from proconsul.rpc.limits import RequestLimits
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scheduler import checkpoint, throttle
 from proconsul.runtime.scope import TaskScope
@@ -33,12 +33,6 @@ from proconsul.util.sized_lru import SizedLru
 
 BYTES_MAX, ENTRY_COST_BYTES = 24 << 20, 1024
 """The memory of all entries, and of one in addition to its request."""
-_CONDITIONAL = frozenset(
-    name
-    for name, method in METHODS.items()
-    if method.is_read and name.startswith(("KVS.", "Health.", "Catalog."))
-)
-"""These reads depend only on the state, the request and the permissions. Tags of other calls are ignored."""
 _OF_READS = tuple(f"consul.{part}." for part in ("rpc", "health", "catalog"))
 """The metrics in which a confirmed read counts like any other."""
 
@@ -90,7 +84,7 @@ class ConditionalReads:
 
     def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> Awaitable[list[bytes]]:
         """Handles a call from the network. Returns the encoded response in parts, or `[NOT_MODIFIED]`."""
-        if isinstance(body, ConditionalBody) and name in _CONDITIONAL:
+        if isinstance(body, ConditionalBody) and policy_of(name).is_cacheable:
             return self._compare(name, body, peer)
         return self._forwarder.dispatch(name, bytes(body), peer)
 

@@ -23,7 +23,6 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
-from proconsul.rpc import methods
 from proconsul.rpc.admission import Admission, Respond, decode_response
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.dependencies import Dependencies, current
@@ -43,7 +42,7 @@ from proconsul.runtime.scheduler import budget_s
 from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
-from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
+from proconsul.util.synchronous import WOULD_WAIT, WouldWait, run_synchronously
 from proconsul.util.unsupported import PEERING
 
 if TYPE_CHECKING:
@@ -66,46 +65,6 @@ DEPOSED_S = 3.0
 FORWARDED_QUERIES_MAX = 16_384
 """How many blocking queries of clients may wait at other servers. By default, a server accepts 20,000 streams
 from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
-_TIMERS: dict[Method, str] = {
-    methods.ACL_APPLY: "consul.acl.apply",
-    methods.ACL_AUTH_METHOD_DELETE: "consul.acl.authmethod.delete",
-    methods.ACL_AUTH_METHOD_SET: "consul.acl.authmethod.upsert",
-    methods.ACL_BINDING_RULE_DELETE: "consul.acl.bindingrule.delete",
-    methods.ACL_BINDING_RULE_SET: "consul.acl.bindingrule.upsert",
-    methods.ACL_LOGIN: "consul.acl.login",
-    methods.ACL_LOGOUT: "consul.acl.logout",
-    methods.ACL_POLICY_DELETE: "consul.acl.policy.delete",
-    methods.ACL_POLICY_SET: "consul.acl.policy.upsert",
-    methods.ACL_ROLE_DELETE: "consul.acl.role.delete",
-    methods.ACL_ROLE_SET: "consul.acl.role.upsert",
-    methods.ACL_TOKEN_CLONE: "consul.acl.token.clone",
-    methods.ACL_TOKEN_DELETE: "consul.acl.token.delete",
-    methods.ACL_TOKEN_SET: "consul.acl.token.upsert",
-    methods.CATALOG_REGISTER: "consul.catalog.register",
-    methods.CATALOG_DEREGISTER: "consul.catalog.deregister",
-    methods.CONFIG_ENTRY_APPLY: "consul.config_entry.apply",
-    methods.CONFIG_ENTRY_DELETE: "consul.config_entry.delete",
-    methods.CONFIG_ENTRY_GET: "consul.config_entry.get",
-    methods.CONFIG_ENTRY_LIST: "consul.config_entry.list",
-    methods.CONFIG_ENTRY_LIST_ALL: "consul.config_entry.listAll",
-    methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG: "consul.config_entry.resolve_service_config",
-    methods.DISCOVERY_CHAIN_GET: "consul.discovery_chain.get",
-    methods.INTENTION_APPLY: "consul.intention.apply",
-    methods.FEDERATION_STATE_APPLY: "consul.federation_state.apply",
-    methods.FEDERATION_STATE_GET: "consul.federation_state.get",
-    methods.FEDERATION_STATE_LIST: "consul.federation_state.list",
-    methods.FEDERATION_STATE_LIST_MESH_GATEWAYS: "consul.federation_state.list_mesh_gateways",
-    methods.KVS_APPLY: "consul.kvs.apply",
-    methods.PREPARED_QUERY_APPLY: "consul.prepared-query.apply",
-    methods.PREPARED_QUERY_EXECUTE: "consul.prepared-query.execute",
-    methods.PREPARED_QUERY_EXECUTE_REMOTE: "consul.prepared-query.execute_remote",
-    methods.PREPARED_QUERY_EXPLAIN: "consul.prepared-query.explain",
-    methods.SESSION_RENEW: "consul.session.renew",
-    methods.SESSION_APPLY: "consul.session.apply",
-    methods.TXN_APPLY: "consul.txn.apply",
-    methods.TXN_READ: "consul.txn.read",
-}
-"""The methods that Consul measures on the server that answers. For blocking reads, this includes the wait."""
 
 
 class Forwarding(Peers, Protocol):
@@ -203,6 +162,8 @@ class Forwarder:
         )
         self._changed = asyncio.Event()
         self._in_flight: dict[Destination, set[TimeLimit]] = {}
+        self._is_trying = False
+        """True while `try_call` runs a handler, which would send its requests again in a task."""
         self._deposed_until = 0.0
         """Infinite from the time when this server leads until it knows a successor."""
 
@@ -284,13 +245,17 @@ class Forwarder:
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
         if (
-            not method.is_read
+            not method.is_synchronous
             or bool(getattr(request, "min_query_index", 0))
             or bool(getattr(request, "require_consistent", False))
             or not self.can_serve(method, request)
         ):
             return None
-        response = run_synchronously(self._serve(endpoint, request, None))
+        self._is_trying = True
+        try:
+            response = run_synchronously(self._serve(endpoint, request, None))
+        finally:
+            self._is_trying = False
         if response is WOULD_WAIT:
             return None
         self._note_call(method, request)
@@ -335,6 +300,8 @@ class Forwarder:
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
     ) -> ResponseT:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
+        if self._is_trying:
+            raise WouldWait
         if not method.is_read:
             self._check_write(datacenter, request)
         request = self._without_local_token(request)
@@ -415,7 +382,7 @@ class Forwarder:
     async def _handle(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
         if endpoint.method.is_read and getattr(request, "peer_name", None):
             raise errors.DomainError(PEERING)  # local rows must not pass for those of a peer
-        timer = _TIMERS.get(endpoint.method)
+        timer = endpoint.method.timer
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
         limit_s = endpoint.cost.computing_s
         before = None if budget_s.get() == limit_s else budget_s.set(limit_s)

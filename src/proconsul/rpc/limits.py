@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.net.stream import UNFINISHED_BYTES_MAX, Holder
-from proconsul.rpc import methods
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.runtime.budget import ByteBudget
 from proconsul.telemetry.metrics import Metrics
@@ -77,8 +77,9 @@ class SharedLimits:
 
     def request_bytes_max(self, method: str) -> int:
         """Returns the size limit of a request on this server."""
-        limit = methods.request_bytes_max(method)
-        return min(limit, self.values_bytes_max) if methods.has_values(method) else limit
+        policy = policy_of(method)
+        limit = policy.request_bytes_max
+        return min(limit, self.values_bytes_max) if policy.has_values else limit
 
     def hold_response(self, stream: Holder, body: object, size: int) -> None:
         """Counts a response until `unsent.release`. Beyond the limit, the slowest streams are closed."""
@@ -97,9 +98,6 @@ DISABLED, PERMISSIVE, ENFORCING = "disabled", "permissive", "enforcing"
 
 BURST_S = 10
 """Requests that were not made during this time may be made in a burst later."""
-_EXEMPT = ("Operator.", "Status.", "Subscription.")
-"""Operators must be able to repair an overloaded cluster, and servers ask each other for their status.
-Channels do their own counting: refusing a heartbeat would turn all their reads into RPCs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +136,7 @@ class RequestLimits:
 
         Raises `RetryElsewhereError`, or `RetryLaterError` if no other server could answer.
         """
-        if not self.enabled or method.name.startswith(_EXEMPT):
+        if not self.enabled or not method.is_rate_limited:
             return
         now = asyncio.get_running_loop().time()
         if (self._reads if method.is_read else self._writes).take(now):

@@ -14,6 +14,7 @@ from msgspec import Struct
 from typing_extensions import TypeForm, TypeVar, override
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.util.errors import ProconsulError
 
@@ -43,6 +44,26 @@ class Routing(Enum):
     """Like LEADER, but always in the primary datacenter."""
 
 
+class Owner(Enum):
+    """Which datacenter has the authoritative copy of the data that a write changes."""
+
+    DATACENTER = auto()
+    """Each datacenter has data of its own."""
+    PRIMARY = auto()
+    """At least some requests change data that secondaries copy from the primary."""
+
+
+class Access(Enum):
+    """Which connections may call a method."""
+
+    AGENTS = auto()
+    """Only ordinary connections, which need a certificate if the server verifies them."""
+    INSECURE = auto()
+    """Also those of agents without a valid certificate."""
+    ENROLMENT = auto()
+    """Also those of machines that join with an invitation."""
+
+
 class Cost(Enum):
     """The cost of an endpoint's most expensive request.
 
@@ -69,25 +90,68 @@ class UnknownMethod(ProconsulError):
     """There is no such endpoint. The text is that of Go's net/rpc."""
 
 
+class Empty(GoStruct, frozen=True, gc=False):
+    """Go's `struct{}`."""
+
+
 class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
-    """The signature of an endpoint. `rpc.methods` has all instances, and mypy checks calls against them."""
+    """The signature and the policy of an RPC. The defaults are those of a read; use `write` for others.
+
+    `rpc.methods` has all instances, and mypy checks calls against them.
+    """
 
     name: str
     request: TypeForm[RequestT]
     response: TypeForm[ResponseT]
     route: Routing = Routing.LEADER
     is_read: bool = True
+    """True if a call may be repeated automatically."""
+    owner: Owner | None = None
+    """None exactly for reads."""
+    is_fenced: bool = False
+    """True if a call waits while the primary hands its role over, and then goes to the new one."""
+    access: Access = Access.AGENTS
+    is_cacheable: bool = False
+    """True if the response depends only on the state, the request and the permissions."""
+    is_synchronous: bool = True
+    """True if the handler may be tried without a task. It is abandoned at its first wait, and run again."""
+    is_rate_limited: bool = True
+    """True if calls count against `limits.request_limits`."""
+    is_routine: bool = True
+    """True if the audit log records only denials, as for reads and heartbeats."""
+    denies_in_response: bool = False
+    """True for a read that reports a denial or an unknown token without an error."""
+    timer: str | None = None
+    """The metric for the time on the server that answers, including the wait of a blocking query."""
     datacenter_field: str = "datacenter"
     """The request's field with the datacenter that should answer."""
     request_bytes_max: int = REQUEST_BYTES_MAX
     has_values: bool = False
     """True if the server's limits for values and transactions apply to a request, too."""
+    lists_own_links: bool = False
+    """True if any token may send a long request, because it lists the token's policies or roles."""
     is_random: bool = False
     """True if equal requests get different responses, which spread the load."""
 
     @override
     def __repr__(self) -> str:
         return self.name
+
+
+def write(
+    name: str,
+    request: TypeForm[RequestT],
+    response: TypeForm[ResponseT],
+    route: Routing = Routing.LEADER,
+    *,
+    owner: Owner,
+    **policy: Any,
+) -> Method[RequestT, ResponseT]:
+    """Declares a write. It is audited, and fenced if the primary owns it, unless `policy` says otherwise."""
+    policy = {"is_fenced": owner is Owner.PRIMARY, "is_routine": False, **policy}
+    return Method(
+        name, request, response, route, is_read=False, owner=owner, is_synchronous=False, **policy
+    )
 
 
 class Call(Struct, frozen=True):

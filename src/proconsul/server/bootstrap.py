@@ -15,7 +15,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.raft.core.types import ConfigurationError
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.client.pool import ConnectionPool
-from proconsul.rpc.methods import RaftStats
+from proconsul.rpc.methods.operator import RaftStats
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.config import ServerConfig
 from proconsul.util.address import host_port

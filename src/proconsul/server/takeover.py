@@ -24,7 +24,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.raft.node import RaftNode
-from proconsul.rpc.methods import RaftStats
+from proconsul.rpc.methods.operator import RaftStats
 from proconsul.server.config import ServerConfig
 from proconsul.server.network import ServerNetwork
 from proconsul.util.address import host_port

@@ -17,6 +17,10 @@ WOULD_WAIT: Final = _Unfinished.WOULD_WAIT
 """Differs from every result of a coroutine, including None."""
 
 
+class WouldWait(BaseException):
+    """Stops `run_synchronously` before work that must not be repeated. It is not an error."""
+
+
 def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T | _Unfinished:
     """Returns the coroutine's result, or raises its error. If it suspends, returns `WOULD_WAIT`.
 
@@ -27,5 +31,7 @@ def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T | _Unfinished:
     except StopIteration as finished:
         result: T = finished.value
         return result
+    except WouldWait:
+        return WOULD_WAIT
     coroutine.close()
     return WOULD_WAIT

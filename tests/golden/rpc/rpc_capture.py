@@ -34,9 +34,9 @@ from proconsul.net.stream import PeerInfo, PushStream  # noqa: E402
 from proconsul.rpc.client.direct_dialer import DirectDialer  # noqa: E402
 from proconsul.rpc.client.pool import ConnectionPool  # noqa: E402
 from proconsul.rpc.dialer import Destination  # noqa: E402
-from proconsul.rpc.methods import Empty  # noqa: E402
 from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener  # noqa: E402
 from proconsul.rpc.server.session import RpcServerSession  # noqa: E402
+from proconsul.rpc.table import Empty  # noqa: E402
 from proconsul.telemetry.metrics import Metrics  # noqa: E402
 from proconsul.util.errors import ProconsulError, RemoteError  # noqa: E402
 from tests.golden.rpc.rpc_api import MASTER  # noqa: E402

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from proconsul.app.server import Server
 from proconsul.audit import log as audit_log
 from proconsul.audit import objects
-from proconsul.audit.calls import RpcAudit, is_routine
+from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditLog
 from proconsul.audit.redaction import Redactor
 from proconsul.config.model import AuditSink
@@ -38,7 +38,7 @@ from tests.support.audit_support import find_events, read_events
 from tests.support.enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
 from tests.support.grpc_support import StatusError, connected
 
-WRITES = [method for method in methods.METHODS.values() if not is_routine(method)]
+WRITES = [method for method in methods.METHODS.values() if not method.is_routine]
 SECRET = re.compile(
     r"canary-(?:(?:\w+\.)(?:\w*(?:token|secret|jwt|pem|meta|value|payload)\w*|token_id|csr|rules|config|state"
     r"|output|notes|line|signature|certificate|encrypt|gossip_keys?|selector|tags|header|body)"

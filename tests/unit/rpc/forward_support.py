@@ -16,11 +16,11 @@ from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.methods import Empty
 from proconsul.rpc.routing.outages import Outages
 from proconsul.rpc.table import (
     Call,
     Cost,
+    Empty,
     Endpoint,
     EndpointTable,
     Method,

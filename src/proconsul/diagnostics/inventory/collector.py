@@ -18,7 +18,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods
-from proconsul.rpc.methods import Empty
+from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
 
 

@@ -15,11 +15,6 @@ from proconsul.rpc.table import Call, Endpoint, Routing
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
 
-SHARED_WRITES = ("ACL.", "ConfigEntry.", "Intention.", "Invitation.", "ConnectCA.ConfigurationSet")
-"""Federation states are not among them, because each datacenter publishes its own again."""
-UNGUARDED = ("ACL.Login", "ACL.AuthMethodSet")
-"""They wait for an issuer, which must not delay a handover. A login calls `admit` afterwards."""
-
 
 def open_handover(context: ServerContext) -> Handover | None:
     """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
@@ -82,7 +77,7 @@ class WriteFence:
         await self._context.barrier()  # a cancelled request may have left its command in the log
 
     def guard(self, endpoint: Endpoint) -> Endpoint:
-        """Makes an endpoint obey the fence, if it writes shared data."""
+        """Makes an endpoint obey the fence, if its method is fenced."""
         method, handler = endpoint.method, endpoint.handler
 
         async def guarded(request: Any, call: Call) -> Any:
@@ -91,11 +86,7 @@ class WriteFence:
                     return await handler(request, call)
             return await self._context.call(method, request)
 
-        if (
-            not method.is_read
-            and method.name.startswith(SHARED_WRITES)
-            and method.name not in UNGUARDED
-        ):
+        if method.is_fenced:
             endpoint.handler = guarded
         return endpoint
 

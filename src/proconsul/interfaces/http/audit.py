@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from proconsul.audit import outcomes
-from proconsul.audit.calls import RpcAudit, is_routine
+from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import RECOVERY, AuditEvent, Principal
 from proconsul.audit.objects import listed_fields
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -130,7 +130,7 @@ class HttpAudit:
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         event = _current.get()
-        if event is None or (is_routine(method) and method is not methods.TXN_READ):
+        if event is None or (method.is_routine and method is not methods.TXN_READ):
             return self._rpc(method, request)
         event.is_routine |= method.is_read
         return self._observe(event, method, request)

@@ -15,7 +15,7 @@ from proconsul.net.buffer import StreamError
 from proconsul.rpc.batch.outbox import Outbox
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.etag import ConditionalBody
-from proconsul.rpc.methods import WRITES
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.batch import CALLS_MAX, REQUEST_BYTES_MAX, BatchCall, BatchReply, reply_decoder
@@ -79,7 +79,8 @@ class BatchClient:
         self._bytes += size
         if deadline < self._timer_at:
             self._set_timer(deadline)
-        self._outbox.add(BatchCall(number, method, body, etag), size, corked=method in WRITES)
+        corked = not policy_of(method).is_read
+        self._outbox.add(BatchCall(number, method, body, etag), size, corked=corked)
         return number
 
     async def call(self, method: str, body: bytes, deadline: float) -> Outcome:
@@ -106,7 +107,7 @@ class BatchClient:
     def fail_reads(self) -> None:
         """Ends all calls except writes with `TransportError`."""
         for number, call in list(self._pending.items()):
-            if call.method not in WRITES:
+            if policy_of(call.method).is_read:
                 self.cancel(number, _lost("stream closed"))
 
     def accept(self, stream: YamuxStream) -> None:

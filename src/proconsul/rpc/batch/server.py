@@ -17,7 +17,7 @@ from proconsul.net.buffer import StreamError
 from proconsul.rpc.batch.outbox import Outbox
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.limits import SharedLimits
-from proconsul.rpc.methods import WRITES
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.server.session import MESSAGE_S, Dispatch, error_message, send_rest
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.scheduler import running_scheduler, throttle
@@ -159,7 +159,7 @@ class BatchServer:
         del self._calls[call.number]
         self._cancelled.discard(call.number)
         size = len(reply.body) + 4 * len(reply.error)
-        self._outbox.add(reply, size, corked=call.method in WRITES)
+        self._outbox.add(reply, size, corked=not policy_of(call.method).is_read)
 
     async def _push(self, call: BatchCall, parts: list[bytes]) -> None:
         """Sends an ordinary net/rpc response on a new stream."""

@@ -15,7 +15,7 @@ from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
 from proconsul.rpc.batch.client import BatchClient, Outcome
 from proconsul.rpc.errors import ReplacedError, TransportError
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
@@ -188,7 +188,7 @@ class PooledConnection:
                 healthy = True
                 return response
         except TransportError as error:
-            if self._is_replaced and (error.safe_to_retry or _is_read(method)):
+            if self._is_replaced and (error.safe_to_retry or policy_of(method).is_read):
                 raise ReplacedError(str(error), safe_to_retry=True) from error
             raise
         except TimeoutError:
@@ -214,7 +214,7 @@ class PooledConnection:
         if self.batch is not None:
             self.batch.fail_reads()
         for stream, method in list(self._in_flight.items()):
-            if _is_read(method):
+            if policy_of(method).is_read:
                 stream.close_nowait()
         self.session.probe(self.session.core.config.keepalive_timeout_s)
 
@@ -256,7 +256,3 @@ class PooledConnection:
             # Closed in the normal way even if nobody waits for the response any more, because Consul's
             # servers log a reset stream as an error
             client.stream.close_nowait()
-
-
-def _is_read(method: str) -> bool:
-    return method in METHODS and METHODS[method].is_read

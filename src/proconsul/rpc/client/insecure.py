@@ -17,12 +17,10 @@ from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage, HopError
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.server.session import Dispatch
-from proconsul.rpc.table import UnknownMethod
+from proconsul.rpc.table import Access, UnknownMethod
 
-METHODS = frozenset(
-    {"AutoConfig.Request", "AutoConfig.InitialConfiguration", "AutoEncrypt.Sign", "AgentCA.Renew"}
-)
 REQUEST_BYTES_MAX = 64 * 1024
 """Callers are not authenticated yet, and a signing request with a token needs only a few KB."""
 RESPONSE_BYTES_MAX = 4 * 1024 * 1024
@@ -32,7 +30,7 @@ def only_insecure(dispatch: Dispatch) -> Dispatch:
     """Restricts `dispatch` to the methods that are allowed without a certificate."""
 
     async def limited(method: str, body: bytes, peer: PeerInfo) -> list[bytes]:
-        if method not in METHODS:
+        if policy_of(method).access is not Access.INSECURE:
             raise UnknownMethod(f"rpc: can't find service {method}")
         return await dispatch(method, body, peer)
 

@@ -20,7 +20,7 @@ from proconsul.rpc.client.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
 from proconsul.rpc.etag import TaggedRead
-from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, request_bytes_max
+from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, policy_of
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
@@ -92,7 +92,7 @@ class ConnectionPool:
         dialled, `TransportError` if no response came (`DeadlineError` if none came in time), and `BusyError`
         if there is no memory for a long response.
         """
-        if len(body) > (size_max := request_bytes_max(method)):  # our servers would refuse it
+        if len(body) > (size_max := policy_of(method).request_bytes_max):  # servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
         try:
             connection = self._connections.get((to, 0))

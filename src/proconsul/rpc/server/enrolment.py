@@ -13,14 +13,14 @@ from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.net.tcp import TcpStream
 from proconsul.net.tls import RECORD_BYTES
-from proconsul.rpc import methods
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.server.session import Dispatch
+from proconsul.rpc.table import Access
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.throttle import TokenBucket
 from proconsul.wire.netrpc import encode_response, request_decoder
 
 ALPN = "proconsul/enrol"
-METHODS = frozenset({methods.ENROLMENT_ROOTS.name, methods.INVITATION_REDEEM.name})
 REQUEST_BYTES_MAX = 16 * 1024
 REQUEST_S, CALL_S = 5.0, 15.0
 """How long the request may take to arrive, and how long the whole call may take."""
@@ -81,7 +81,7 @@ async def serve_enrolment(dispatch: Dispatch, stream: PushStream) -> None:
         async with asyncio.timeout(CALL_S):
             body, problem = b"", ""
             try:
-                if request.method not in METHODS:
+                if policy_of(request.method).access is not Access.ENROLMENT:
                     raise ProconsulError("this connection serves only enrolment")
                 body = b"".join(await dispatch(request.method, request.body, stream.peer))
             except ProconsulError as error:

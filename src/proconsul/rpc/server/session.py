@@ -14,8 +14,8 @@ from typing import TypeAlias
 
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
-from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
+from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.scheduler import throttle
@@ -156,7 +156,7 @@ class RpcServerSession:
         stream.on_end(None)
         self._decoder = request_decoder()  # frees what has arrived
         self._hold(0, 0)
-        text = str(error) + (_VALUES_HINT if methods.has_values(error.method) else "")
+        text = str(error) + (_VALUES_HINT if policy_of(error.method).has_values else "")
         with suppress(StreamError, TimeoutError):
             async with asyncio.timeout(DISCARD_S):
                 await stream.write(encode_response(error.method, error.seq, b"", text))

@@ -15,8 +15,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
-from proconsul.rpc.methods import Empty
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.state.coordinates import is_valid

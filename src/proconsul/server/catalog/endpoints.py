@@ -20,8 +20,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
-from proconsul.rpc.methods import Empty
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.catalog.central_config import merge_rows, merge_service, merge_service_node
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways

@@ -21,7 +21,7 @@ from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
-from proconsul.rpc.methods import RaftStats
+from proconsul.rpc.methods.operator import RaftStats
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port

@@ -38,7 +38,6 @@ class CertificateCensus:
         """Returns the agents and leaves that the caller may see."""
         if not call.authorizer.operator_read():
             raise PermissionDeniedError('the token needs operator = "read"')
-        await asyncio.sleep(0)  # `Forwarder.try_call` gives up here, before anything is sent
         return _visible(await self._agents, call.authorizer)
 
     async def _ask_all(self) -> list[held.AgentCertificates]:

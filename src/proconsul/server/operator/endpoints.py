@@ -13,8 +13,7 @@ from proconsul.domain.operator import types as op
 from proconsul.domain.operator.autopilot import AutopilotState, OperatorHealthReply, state_of
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
-from proconsul.rpc.methods import Empty
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.autopilot import Autopilot

@@ -10,8 +10,8 @@ from proconsul.domain.operator import types as op
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods
-from proconsul.rpc.methods import Empty, RaftStats
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.methods.operator import RaftStats
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.util.address import host_port
 from proconsul.wire.raft import RaftPeer, Suffrage
 

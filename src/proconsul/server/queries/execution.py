@@ -90,10 +90,7 @@ class Execution:
         If the query has a token of its own, its permissions apply, and the caller's `token` need not exist.
         """
         context, secret = self._context, query.token or token
-        authorizer = self._tokens.known(secret)
-        if authorizer is None:
-            await _in_a_task()
-            authorizer = await self._tokens.resolve(secret)
+        authorizer = self._tokens.known(secret) or await self._tokens.resolve(secret)
         is_verified = secret == token or self._tokens.peek(token)[1] is not None
         acl = AclFilter(authorizer, token if is_verified else "")
         rows = await run_steps(selected(context.store, query, acl.sees_instances, connect=connect))
@@ -145,10 +142,7 @@ class Execution:
     ) -> q.PreparedQueryExecuteResponse:
         """Asks the datacenters that the query allows, until one has instances."""
         failovers = 0
-        others = self._others(query.service.failover)
-        if others:
-            await _in_a_task()
-        for datacenter in others:
+        for datacenter in self._others(query.service.failover):
             failovers += 1
             remote = q.PreparedQueryExecuteRemoteRequest(
                 datacenter=datacenter,
@@ -179,11 +173,6 @@ class Execution:
     def _others(self, failover: q.QueryDatacenterOptions) -> Sequence[str]:
         nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
         return failover.among(nearest)
-
-
-async def _in_a_task() -> None:
-    """Precedes everything that takes time: `Forwarder.try_call` gives up here and starts again."""
-    await asyncio.sleep(0)
 
 
 def _options(request: QueryOptions) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from proconsul.domain import options as o
 from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
-from proconsul.rpc.methods import Empty
+from proconsul.rpc.table import Empty
 from proconsul.server.catalog import coordinates
 from proconsul.server.reads import RequestError
 from tests.support.endpoint_support import ServerInMemory, only_ok, registration

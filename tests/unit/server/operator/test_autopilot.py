@@ -18,7 +18,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.raft.core.types import NotLeader
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.methods import RaftStats
+from proconsul.rpc.methods.operator import RaftStats
 from proconsul.server import gossip
 from proconsul.server.config import ServerConfig
 from proconsul.server.operator import admission, autopilot

@@ -12,8 +12,8 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.operator import types as op
 from proconsul.rpc import methods
-from proconsul.rpc.methods import METHODS, Empty
-from proconsul.rpc.table import Method
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Empty, Method
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import ServerInMemory, only_ok, registration

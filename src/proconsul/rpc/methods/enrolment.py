@@ -1,0 +1,48 @@
+"""The RPCs for invitations, the agents' CA, `auto_config` and `auto_encrypt`."""
+
+from __future__ import annotations
+
+from proconsul.domain import options as o
+from proconsul.domain.enrolment import agent_ca as ac
+from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment import machines as en
+from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.held_certificates import Census
+from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
+
+# fmt: off
+INTERNAL_CERTIFICATES = Method("Internal.Certificates", o.DCSpecificRequest, Census, Routing.DATACENTER,
+    is_synchronous=False)
+
+# Consul forwards it over an insecure connection. Here the server itself asks the leader to sign.
+AUTO_CONFIG_ENROL = write("AutoConfig.Enrol", AutoConfigRequest, ClientSettings, owner=Owner.DATACENTER)
+AUTO_CONFIG_REQUEST = write("AutoConfig.Request", AutoConfigRequest, ClientSettings, Routing.HERE,
+    owner=Owner.DATACENTER, access=Access.INSECURE)
+AUTO_CONFIG_INITIAL = write("AutoConfig.InitialConfiguration", InitialRequest, InitialResponse, Routing.HERE,
+    owner=Owner.DATACENTER, access=Access.INSECURE)
+
+AUTO_ENCRYPT_SIGN = write("AutoEncrypt.Sign", ca.CASignRequest, ca.SignedResponse, Routing.HERE,
+    owner=Owner.DATACENTER, access=Access.INSECURE)
+
+ENROLMENT_ROOTS = Method("Enrolment.Roots", Empty, str, Routing.HERE, access=Access.ENROLMENT)
+ENROLMENT_SITE = Method("Enrolment.Site", en.SiteRequest, en.Site)
+
+INVITATION_CREATE = write("Invitation.Create", inv.InviteRequest, inv.InviteResponse, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
+INVITATION_LIST = Method("Invitation.List", o.DCSpecificRequest, inv.InvitationList, Routing.PRIMARY)
+INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, Routing.PRIMARY,
+    owner=Owner.PRIMARY, access=Access.ENROLMENT)
+INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
+
+AGENT_CA_TRUST = Method("AgentCA.Trust", o.DCSpecificRequest, ac.TrustResponse)
+AGENT_CA_PROGRESS = Method("AgentCA.Progress", o.DCSpecificRequest, ac.Progress)
+AGENT_CA_STATUS = Method("AgentCA.Status", o.DCSpecificRequest, ac.RotationStatus, Routing.PRIMARY)
+AGENT_CA_RENEW = write("AgentCA.Renew", ac.SignedRequest, ac.TrustResponse,
+    owner=Owner.DATACENTER, access=Access.INSECURE)
+AGENT_CA_REVOKE = write("AgentCA.Revoke", ac.RevokeRequest, bool, owner=Owner.DATACENTER)
+AGENT_CA_ROTATE = write("AgentCA.Rotate", ac.RotateRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
+# A secondary keeps its signer across a promotion, and may need one during the handover.
+AGENT_CA_SIGN_INTERMEDIATE = write("AgentCA.SignIntermediate",
+    ac.SignedRequest, ac.TrustResponse, Routing.PRIMARY, owner=Owner.PRIMARY, is_fenced=False)

@@ -1,0 +1,45 @@
+"""The RPCs for federation states, the reports of servers, and promotion and removal."""
+
+from __future__ import annotations
+
+from proconsul.domain import options as o
+from proconsul.domain.catalog import types as c
+from proconsul.domain.federation import history as h
+from proconsul.domain.federation import promotion as p
+from proconsul.domain.federation import states as f
+from proconsul.domain.federation.removal import Removal, RemovalRequest
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, Routing, write
+
+# fmt: off
+# Each datacenter publishes its state again after a promotion.
+FEDERATION_STATE_APPLY = write("FederationState.Apply", f.FederationStateRequest, bool, Routing.PRIMARY,
+    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.federation_state.apply")
+FEDERATION_STATE_GET = Method("FederationState.Get", f.FederationStateQuery, f.FederationStateResponse,
+    datacenter_field="target_datacenter", timer="consul.federation_state.get")
+FEDERATION_STATE_LIST = Method("FederationState.List", o.DCSpecificRequest, f.IndexedFederationStates,
+    timer="consul.federation_state.list")
+FEDERATION_STATE_LIST_MESH_GATEWAYS = Method("FederationState.ListMeshGateways",
+    o.DCSpecificRequest, c.DatacenterIndexedCheckServiceNodes,
+    timer="consul.federation_state.list_mesh_gateways")
+# The server that receives these passes them on to the one that the request names.
+INTERNAL_FEDERATION_SURVEY = Method("Internal.FederationSurvey",
+    f.ServerReportRequest, f.ServerReport, Routing.HERE)
+FEDERATION_HISTORY = Method("Federation.History", f.ServerReportRequest, f.ServerReport, Routing.HERE)
+FEDERATION_LAST_KNOWN = Method("Federation.LastKnown", h.LastKnownRequest, h.LastKnown, Routing.HERE)
+FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, Routing.HERE)
+INTERNAL_SERVER_DETAILS = Method("Internal.ServerDetails",
+    f.ServerReportRequest, f.ServerReport, Routing.HERE)
+# Not a read, because only the leader replicates. A stale response would be wrong.
+INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
+    owner=Owner.DATACENTER, is_routine=True)
+FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, Routing.HERE)
+FEDERATION_INSPECT = Method("Federation.Inspect", p.PromoteRequest, p.ServerFacts, Routing.HERE)
+FEDERATION_PROMOTE = write("Federation.Promote", p.PromoteRequest, p.PromotionPlan, owner=Owner.DATACENTER)
+# The handler enters the fence itself, after it has asked the other servers.
+FEDERATION_REMOVE = write("Federation.Remove", RemovalRequest, Removal, Routing.PRIMARY,
+    owner=Owner.PRIMARY, is_fenced=False)
+FEDERATION_CATCH_UP = write("Federation.CatchUp", p.PromoteRequest, int, owner=Owner.DATACENTER)
+FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.PrimaryStatus)
+FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])
+FEDERATION_DISCARD_CONFLICTS = write("Federation.DiscardConflicts", o.DCSpecificRequest, bool,
+    owner=Owner.DATACENTER)

@@ -1,0 +1,33 @@
+"""The RPCs for keys, transactions and sessions."""
+
+from __future__ import annotations
+
+from proconsul.domain import options as o
+from proconsul.domain.kv import session as ss
+from proconsul.domain.kv import txn
+from proconsul.domain.kv import types as k
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, write
+
+# fmt: off
+KVS_APPLY = write("KVS.Apply", k.KVSRequest, bool,
+    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, has_values=True,
+    timer="consul.kvs.apply")
+KVS_GET = Method("KVS.Get", k.KeyRequest, k.IndexedDirEntries, is_cacheable=True)
+KVS_LIST = Method("KVS.List", k.KeyRequest, k.IndexedDirEntries, is_cacheable=True)
+KVS_LIST_KEYS = Method("KVS.ListKeys", k.KeyListRequest, k.IndexedKeyList, is_cacheable=True)
+
+TXN_APPLY = write("Txn.Apply", txn.TxnRequest, txn.TxnResponse,
+    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, has_values=True,
+    timer="consul.txn.apply")
+TXN_READ = Method("Txn.Read", txn.TxnReadRequest, txn.TxnReadResponse,
+    denies_in_response=True, request_bytes_max=LARGE_REQUEST_BYTES_MAX, has_values=True,
+    timer="consul.txn.read")
+
+SESSION_APPLY = write("Session.Apply", ss.SessionRequest, str,
+    owner=Owner.DATACENTER, timer="consul.session.apply")
+SESSION_GET = Method("Session.Get", ss.SessionSpecificRequest, ss.IndexedSessions)
+SESSION_LIST = Method("Session.List", ss.SessionSpecificRequest, ss.IndexedSessions)
+SESSION_NODE_SESSIONS = Method("Session.NodeSessions", o.NodeSpecificRequest, ss.IndexedSessions)
+# Not a read, because only the leader has the timer.
+SESSION_RENEW = write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSessions,
+    owner=Owner.DATACENTER, is_routine=True, timer="consul.session.renew")

@@ -1,0 +1,69 @@
+"""The RPCs for the service mesh: its CA, config entries, intentions and gateways."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proconsul.domain import options as o
+from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.mesh import gateways as gw
+from proconsul.domain.mesh import requests as mr
+from proconsul.domain.mesh import virtual_ips as vip
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.discovery_chain import types as dc
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, Routing, write
+
+# fmt: off
+# Only the agents of Consul read these two responses, for its user interface.
+INTERNAL_SERVICE_TOPOLOGY = Method("Internal.ServiceTopology", o.ServiceSpecificRequest, dict[str, Any])
+INTERNAL_GATEWAY_INTENTIONS = Method("Internal.GatewayIntentions", mr.IntentionQueryRequest, dict[str, Any])
+INTERNAL_GATEWAY_SERVICE_DUMP = Method("Internal.GatewayServiceDump",
+    o.ServiceSpecificRequest, gw.IndexedServiceDump)
+INTERNAL_IMPLICIT_UPSTREAMS = Method("Internal.ImplicitUpstreams",
+    vip.ImplicitUpstreamsRequest, vip.IndexedImplicitUpstreams)
+INTERNAL_ASSIGN_VIRTUAL_IPS = write("Internal.AssignManualServiceVIPs",
+    vip.ManualVIPsRequest, vip.ManualVIPsResponse, owner=Owner.DATACENTER)
+INTERNAL_INTENTION_UPSTREAMS = Method("Internal.IntentionUpstreams",
+    o.ServiceSpecificRequest, c.IndexedServiceList)
+INTERNAL_INTENTION_DESTINATIONS = Method("Internal.IntentionUpstreamsDestination",
+    o.ServiceSpecificRequest, c.IndexedServiceList)
+INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
+    o.ServiceSpecificRequest, c.IndexedCheckServiceNodes)
+# The lists in these two responses are always empty, since there are no cluster peers.
+INTERNAL_PEERED_UPSTREAMS = Method("Internal.PeeredUpstreams", o.DCSpecificRequest, o.QueryMeta)
+INTERNAL_EXPORTED_SERVICES = Method("Internal.ExportedPeeredServices", o.DCSpecificRequest, o.QueryMeta)
+INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
+
+CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots)
+CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)
+CONNECT_CA_CONFIGURATION_SET = write("ConnectCA.ConfigurationSet", ca.CARequest, None, owner=Owner.PRIMARY)
+CONNECT_CA_SIGN = write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert, owner=Owner.DATACENTER)
+CONNECT_CA_SIGN_INTERMEDIATE = write("ConnectCA.SignIntermediate", ca.CASignRequest, str,
+    owner=Owner.DATACENTER)
+
+DISCOVERY_CHAIN_GET = Method("DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse,
+    timer="consul.discovery_chain.get")
+
+CONFIG_ENTRY_APPLY = write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, Routing.PRIMARY,
+    owner=Owner.PRIMARY, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.config_entry.apply")
+CONFIG_ENTRY_DELETE = write("ConfigEntry.Delete",
+    ce.ConfigEntryRequest, ce.ConfigEntryDeleteResponse, Routing.PRIMARY, owner=Owner.PRIMARY,
+    timer="consul.config_entry.delete")
+CONFIG_ENTRY_GET = Method("ConfigEntry.Get", mr.ConfigEntryQuery, ce.ConfigEntryResponse,
+    timer="consul.config_entry.get")
+CONFIG_ENTRY_LIST = Method("ConfigEntry.List", mr.ConfigEntryQuery, ce.IndexedConfigEntries,
+    timer="consul.config_entry.list")
+CONFIG_ENTRY_LIST_ALL = Method("ConfigEntry.ListAll", o.DCSpecificRequest, ce.IndexedGenericConfigEntries,
+    timer="consul.config_entry.listAll")
+CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG = Method("ConfigEntry.ResolveServiceConfig",
+    mr.ServiceConfigRequest, ce.ServiceConfigResponse, timer="consul.config_entry.resolve_service_config")
+
+INTENTION_APPLY = write("Intention.Apply", ixn.IntentionRequest, str,
+    owner=Owner.PRIMARY, timer="consul.intention.apply")
+INTENTION_GET = Method("Intention.Get", mr.IntentionQueryRequest, ixn.IndexedIntentions)
+INTENTION_LIST = Method("Intention.List", o.DCSpecificRequest, ixn.IndexedIntentions)
+INTENTION_MATCH = Method("Intention.Match", mr.IntentionQueryRequest, ixn.IndexedIntentionMatches)
+INTENTION_CHECK = Method("Intention.Check", mr.IntentionQueryRequest, ixn.IntentionQueryCheckResponse)

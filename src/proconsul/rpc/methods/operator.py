@@ -1,0 +1,56 @@
+"""The RPCs for the status of servers, Raft, autopilot, gossip keys and events."""
+
+from __future__ import annotations
+
+from proconsul.domain import options as o
+from proconsul.domain.base import GoStruct
+from proconsul.domain.federation import states as f
+from proconsul.domain.operator import autopilot as ap
+from proconsul.domain.operator import types as op
+from proconsul.rpc.table import Empty, Method, Owner, Routing, write
+
+
+class RaftStats(GoStruct, frozen=True, gc=False):
+    """The response of `Status.RaftStats` (autopilot.ServerStats): how far this server's log is."""
+
+    last_contact: str = ""
+    last_term: int = 0
+    last_index: int = 0
+
+
+# fmt: off
+# Operators must be able to repair an overloaded cluster, so most calls here have no rate limit.
+STATUS_PING = Method("Status.Ping", Empty | None, Empty, Routing.HERE, is_rate_limited=False)
+STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, Routing.DATACENTER, is_rate_limited=False)
+STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, Routing.DATACENTER,
+    is_rate_limited=False)
+STATUS_RAFT_STATS = Method("Status.RaftStats", Empty | None, RaftStats, Routing.HERE, is_rate_limited=False)
+STATUS_CLOCK = Method("Status.Clock", o.DCSpecificRequest, f.ServerClock, Routing.DATACENTER,
+    is_rate_limited=False)
+STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, Routing.HERE, is_rate_limited=False)
+
+OPERATOR_FOLLOW_PRIMARY = write("Operator.FollowPrimary", o.DCSpecificRequest, bool,
+    owner=Owner.DATACENTER, is_rate_limited=False)
+OPERATOR_RAFT_GET_CONFIGURATION = Method("Operator.RaftGetConfiguration",
+    o.DCSpecificRequest, op.RaftConfigurationResponse, is_rate_limited=False)
+OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS = write("Operator.RaftRemovePeerByAddress",
+    op.RaftRemovePeerRequest, Empty, owner=Owner.DATACENTER, is_rate_limited=False)
+OPERATOR_RAFT_REMOVE_PEER_BY_ID = write("Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest, Empty,
+    owner=Owner.DATACENTER, is_rate_limited=False)
+OPERATOR_TRANSFER_LEADER = write("Operator.TransferLeader",
+    op.TransferLeaderRequest, op.TransferLeaderResponse, owner=Owner.DATACENTER, is_rate_limited=False)
+OPERATOR_AUTOPILOT_GET_CONFIGURATION = Method("Operator.AutopilotGetConfiguration",
+    o.DCSpecificRequest, op.AutopilotConfig, is_rate_limited=False)
+OPERATOR_AUTOPILOT_SET_CONFIGURATION = write("Operator.AutopilotSetConfiguration",
+    op.AutopilotSetConfigRequest, bool, owner=Owner.DATACENTER, is_rate_limited=False)
+OPERATOR_USAGE = Method("Operator.Usage", op.UsageRequest, op.Usage, is_rate_limited=False)
+OPERATOR_SERVER_HEALTH = Method("Operator.ServerHealth", o.DCSpecificRequest, ap.OperatorHealthReply,
+    is_rate_limited=False)
+OPERATOR_AUTOPILOT_STATE = Method("Operator.AutopilotState", o.DCSpecificRequest, ap.AutopilotState,
+    is_rate_limited=False)
+
+# Marked as writes, so that they are never repeated automatically.
+INTERNAL_KEYRING_OPERATION = write("Internal.KeyringOperation",
+    op.KeyringRequest, op.KeyringResponses, Routing.HERE, owner=Owner.DATACENTER)
+INTERNAL_EVENT_FIRE = write("Internal.EventFire",
+    op.EventFireRequest, op.EventFireResponse, Routing.DATACENTER, owner=Owner.DATACENTER)
