@@ -24,8 +24,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_links_into_and_out_of_the_readme_stay_on_the_site(site: Path) -> None:
-    assert 'href="overview.html#what-is-missing"' in (site / "migrating.html").read_text()
-    assert 'href="migrating.html"' in (site / "overview.html").read_text()
+    assert 'href="../overview.html#what-is-missing"' in (site / "how-to/migrating.html").read_text()
+    assert 'href="how-to/migrating.html"' in (site / "overview.html").read_text()
 
 
 def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:

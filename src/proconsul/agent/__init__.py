@@ -1,1 +1,1 @@
-
+"""The work of every agent: local services, their checks, and anti-entropy."""

@@ -1,1 +1,1 @@
-
+"""The composition root: builds an agent from its configuration."""

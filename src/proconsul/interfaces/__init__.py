@@ -1,1 +1,1 @@
-
+"""The HTTP API, DNS and the console."""

@@ -1,6 +1,6 @@
 """Rules of the mesh that both Envoy's configuration and `mesh why` follow.
 
-They are kept apart from the folder `envoy`, so that explaining a call does not load Envoy's types.
+They are kept apart from `mesh.envoy`, so that explaining a call does not load Envoy's types.
 """
 
 from __future__ import annotations
