@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
+from proconsul.rpc.table import ResultT
 from proconsul.state.tables import NO_SERVICE
 from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.steps import Steps, filter_rows
@@ -61,11 +62,9 @@ class AclFilter:
         """The value for `QueryMeta`."""
         return (self.reports and self.has_hidden) or UNSET
 
-    def result(
-        self, index: int, fields: dict[str, Any], watch: Watch
-    ) -> QueryResult[dict[str, Any]]:
-        """Returns the result of a scan, with `is_filtered` added to its fields."""
-        return QueryResult(index, fields | {"is_filtered": self.is_filtered}, watch)
+    def result(self, index: int, response: ResultT, watch: Watch) -> QueryResult[ResultT]:
+        """Returns the result of a scan, with `is_filtered` set in its response."""
+        return QueryResult(index, replace(response, is_filtered=self.is_filtered), watch)
 
     def note(self, is_visible: bool) -> bool:
         """Notes the decision about an existing row, and returns it."""

@@ -17,14 +17,13 @@ from proconsul.acl.filtering import AclFilter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.options import QueryOptions
+from proconsul.rpc.table import ResultT
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
-ScanResult: TypeAlias = QueryResult[dict[str, Any]]
-"""Its value has the fields of the response."""
-Scan: TypeAlias = Callable[[AclFilter], ScanResult | Steps[ScanResult]]
+Scan: TypeAlias = Callable[[AclFilter], QueryResult[ResultT] | Steps[QueryResult[ResultT]]]
 """Each evaluation gets a new filter for the caller."""
 
 ENTRIES_MAX = 512
@@ -41,15 +40,17 @@ class QueryCache:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._version = -1
-        self._flights: dict[tuple[str, Authorizer, bool, bytes], SingleFlight[ScanResult]] = {}
+        self._flights: dict[
+            tuple[str, Authorizer, bool, bytes], SingleFlight[QueryResult[Any]]
+        ] = {}
         self._rows = 0
 
     def __len__(self) -> int:
         return len(self._flights)
 
     def get(
-        self, method: str, request: QueryOptions, authorizer: Authorizer, query: Scan
-    ) -> SingleFlight[ScanResult]:
+        self, method: str, request: QueryOptions, authorizer: Authorizer, query: Scan[ResultT]
+    ) -> SingleFlight[QueryResult[ResultT]]:
         """Returns an evaluation of `query` on the present state or a later one. Awaiting it starts it."""
         if self._version != self._store.version:
             self._clear()
@@ -67,11 +68,11 @@ class QueryCache:
     def _clear(self) -> None:
         self._flights, self._rows, self._version = {}, 0, self._store.version
 
-    def _evaluate(self, query: Scan, acl: AclFilter) -> Steps[ScanResult]:
+    def _evaluate(self, query: Scan[ResultT], acl: AclFilter) -> Steps[QueryResult[ResultT]]:
         result = query(acl)
         if isinstance(result, Generator):
             result = yield from result
-        self._rows += sum(map(_count_rows, result.value.values()))
+        self._rows += sum(map(_count_rows, astuple(result.value)))
         return result
 
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
+
+from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.domain.options import QueryMeta, QueryOptions
-from proconsul.reads.query_cache import QueryCache, Scan, ScanResult
+from proconsul.reads.query_cache import QueryCache, Scan
 from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.rpc.table import Call
@@ -32,10 +34,12 @@ def refuse(problem: str | None) -> None:
         raise RequestError(problem)
 
 
-def meta(context: ServerContext, index: int) -> dict[str, Any]:
-    """Returns the fields of `QueryMeta` for a response that is given now."""
+def with_meta(context: ServerContext, response: M, index: int = 0) -> M:
+    """Returns the response with its index, and with this server's present contact to the leader."""
     known_leader, last_contact_ns = context.contact()
-    return {"index": index, "known_leader": known_leader, "last_contact_ns": last_contact_ns}
+    return replace(
+        response, index=index, known_leader=known_leader, last_contact_ns=last_contact_ns
+    )
 
 
 def count_query(context: ServerContext, metric: str, service: str) -> None:
@@ -56,22 +60,21 @@ async def read(
     context: ServerContext,
     options: QueryOptions,
     query: Callable[[], QueryResult[T]],
-    build: Callable[[T], dict[str, Any]],
-    response: type[M],
+    build: Callable[[T], M],
     *,
     until_changed: bool = False,
 ) -> M:
-    """Answers a query over a few rows. `build` returns the fields of the response.
+    """Answers a query over a few rows. `build` returns the response.
 
     Set `until_changed` if unrelated writes raise the index. A blocking query then waits for a new result.
     """
     if until_changed and options.min_query_index:
 
-        def built() -> ScanResult:
+        def built() -> QueryResult[M]:
             index, value, watch = query()
             return QueryResult(index, build(value), watch)
 
-        return await scan(context, options, lambda: _evaluate(built), response, until_changed=True)
+        return await scan(context, options, lambda: _evaluate(built), until_changed=True)
     await _make_consistent(context, options)
     if options.min_query_index:
         build(query().value)  # raises ACL errors before the query blocks
@@ -79,7 +82,7 @@ async def read(
     else:
         index, value, watch = query()
         _note(options, index, watch)
-    return response(**build(value), **meta(context, index))
+    return with_meta(context, build(value), index)
 
 
 def select_rows(
@@ -87,15 +90,15 @@ def select_rows(
     fetch: Callable[[AclFilter], QueryResult[Collection[T]] | Steps[QueryResult[Collection[T]]]],
     visible: Callable[[T], bool],
     wanted: Filter = EVERYTHING,
-    build: Callable[[list[T]], dict[str, Any]],
-) -> Scan:
+    build: Callable[[list[T]], M],
+) -> Scan[M]:
     """Returns the usual query over many rows, which filters them in steps.
 
     `fetch` reads the rows from the state. `visible` is the ACL check for one row. `wanted` is the request's
-    filter. `build` returns the fields of the response.
+    filter. `build` returns the response.
     """
 
-    def query(acl: AclFilter) -> Steps[ScanResult]:
+    def query(acl: AclFilter) -> Steps[QueryResult[M]]:
         result = fetch(acl)
         index, found, watch = result if isinstance(result, QueryResult) else (yield from result)
         rows = yield from acl.rows(found, visible)
@@ -115,35 +118,33 @@ class Scanner:
         method: str,
         request: QueryOptions,
         call: Call,
-        query: Scan,
-        response: type[M],
+        query: Scan[M],
         *,
         until_changed: bool = False,
     ) -> Awaitable[M]:
-        """Answers with the fields that `query` returns, directly or in steps.
+        """Answers with the response that `query` returns, directly or in steps.
 
         Requests share an evaluation if their `method`, their fields and their authorizer are equal.
         """
         evaluate = partial(self._cache.get, method, request, call.authorizer, query)
-        return scan(self._context, request, evaluate, response, until_changed=until_changed)
+        return scan(self._context, request, evaluate, until_changed=until_changed)
 
 
 async def scan(
     context: ServerContext,
     options: QueryOptions,
-    evaluate: Callable[[], Awaitable[ScanResult]],
-    response: type[M],
+    evaluate: Callable[[], Awaitable[QueryResult[M]]],
     *,
     until_changed: bool = False,
 ) -> M:
-    """Answers with the fields that `evaluate` returns. Use a `Scanner` if requests can share them."""
+    """Answers with the response that `evaluate` returns. Use a `Scanner` if requests can share it."""
     await _make_consistent(context, options)
     if options.min_query_index:
-        index, fields = await _blocked(context, options, evaluate, until_changed=until_changed)
+        index, response = await _blocked(context, options, evaluate, until_changed=until_changed)
     else:
-        index, fields, watch = await evaluate()
+        index, response, watch = await evaluate()
         _note(options, index, watch)
-    return response(**fields, **meta(context, index))
+    return with_meta(context, response, index)
 
 
 def _note(options: QueryOptions, index: int, watch: Watch) -> None:

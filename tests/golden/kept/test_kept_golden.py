@@ -21,9 +21,6 @@ from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
 from proconsul.domain.levels import Level
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.config_entries.messages import (
-    ServiceConfigResponse,
-)
 from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.state import kept, peerings
@@ -133,8 +130,8 @@ def test_a_peering_that_the_peer_terminated_is_kept_but_not_active() -> None:
 
 
 def test_agents_still_get_their_envoy_extensions() -> None:
-    fields = resolve(ServiceConfigRequest(name="api"), restored(PEERED).store.config_entries.find)
-    assert b"builtin/ext-authz" in encode(ServiceConfigResponse(**fields))
+    response = resolve(ServiceConfigRequest(name="api"), restored(PEERED).store.config_entries.find)
+    assert b"builtin/ext-authz" in encode(response)
 
 
 @pytest.mark.parametrize(

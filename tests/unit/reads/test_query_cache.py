@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.kv.types import KV_SET, DirEntry, KVSRequest
+from proconsul.domain.kv.types import KV_SET, DirEntry, IndexedKeyList, KVSRequest
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
 from proconsul.reads.query_cache import (
@@ -15,7 +15,6 @@ from proconsul.reads.query_cache import (
     REQUEST_BYTES_MAX,
     ROWS_MAX,
     QueryCache,
-    ScanResult,
 )
 from proconsul.runtime import single_flight
 from proconsul.runtime.scheduler import running_scheduler
@@ -35,13 +34,13 @@ class World:
         self.reads = QueryCache(self.store)
         self.steps, self.count, self.ended = steps, 0, 0
 
-    def evaluate(self, _acl: object) -> Steps[ScanResult]:
+    def evaluate(self, _acl: object) -> Steps[QueryResult[IndexedKeyList]]:
         self.count += 1
         mine = self.count
         for _ in range(self.steps):
             yield
         self.ended += 1
-        return QueryResult(7, {"rows": [mine]}, self.store.autopilot().watch)
+        return QueryResult(7, IndexedKeyList(keys=[mine]), self.store.autopilot().watch)
 
     def write(self) -> None:
         write = KVSRequest(op=KV_SET, dir_ent=DirEntry.of("k", b"v"))
@@ -52,7 +51,7 @@ class World:
             **{"service_name": "web", **fields}  # type: ignore[arg-type]
         )
         reading = self.reads.get(method, asked, who or self.everyone, self.evaluate)
-        return (await reading).value["rows"]
+        return (await reading).value.keys
 
 
 def test_a_caller_that_queries_the_same_gets_the_same_object() -> None:
@@ -152,9 +151,11 @@ def test_responses_with_many_rows_are_not_all_kept() -> None:
     async def run() -> None:
         world = World()
 
-        def many(_acl: object) -> Steps[ScanResult]:
+        def many(_acl: object) -> Steps[QueryResult[IndexedKeyList]]:
             yield
-            return QueryResult(7, {"rows": [0] * (ROWS_MAX // 3)}, world.store.autopilot().watch)
+            return QueryResult(
+                7, IndexedKeyList(keys=[""] * (ROWS_MAX // 3)), world.store.autopilot().watch
+            )
 
         world.evaluate = many  # type: ignore[method-assign]
         for number in range(20):

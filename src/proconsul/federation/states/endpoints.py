@@ -13,12 +13,12 @@ from proconsul.domain.federation import states as f
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, prune_forever
 from proconsul.federation.status.port import FederationPort
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, refuse
 from proconsul.server.subsystem import Subsystem, Work
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 
@@ -53,8 +53,7 @@ class FederationStateEndpoints:
             self._context,
             request,
             lambda: self._context.store.federation.get(request.datacenter),
-            lambda row: {"state": row},
-            f.FederationStateResponse,
+            lambda row: f.FederationStateResponse(state=row),
             until_changed=True,
         )
 
@@ -64,25 +63,23 @@ class FederationStateEndpoints:
             self._context,
             request,
             self._context.store.federation.all,
-            lambda rows: {"states": rows},
-            f.IndexedFederationStates,
+            lambda rows: f.IndexedFederationStates(states=rows),
         )
 
     async def list_mesh_gateways(
         self, request: o.DCSpecificRequest, call: Call
     ) -> c.DatacenterIndexedCheckServiceNodes:
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.DatacenterIndexedCheckServiceNodes]]:
             index, states, watch = self._context.store.federation.all()
-            found = {}
+            found: dict[str, list[c.CheckServiceNode] | None] = {}
             for state in states:
                 rows = yield from acl.instances(state.mesh_gateways or [])
                 if rows:
                     found[state.datacenter] = rows
-            return acl.result(index, {"datacenter_nodes": found}, watch)
+            response = c.DatacenterIndexedCheckServiceNodes(datacenter_nodes=found)
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan(
-            "ListMeshGateways", request, call, query, c.DatacenterIndexedCheckServiceNodes
-        )
+        return await self._scanner.scan("ListMeshGateways", request, call, query)
 
 
 def federation_states(context: ServerContext, port: FederationPort) -> Subsystem:

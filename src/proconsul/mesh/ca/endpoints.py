@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -57,19 +56,15 @@ class ConnectCa:
 
         def build(
             found: tuple[list[ca.CARoot], ca.CAConfiguration | None],
-        ) -> dict[str, Any]:
+        ) -> ca.IndexedCARoots:
             roots, config = found
             active = next((r.id for r in roots if r.active), "")
             domain = trust_domain(config.cluster_id) if config is not None else ""
             public = [_public(root) for root in roots]
-            return {"active_root_id": active, "trust_domain": domain, "roots": public}
+            return ca.IndexedCARoots(active_root_id=active, trust_domain=domain, roots=public)
 
         return await read(
-            self._context,
-            request,
-            self._context.store.connect.roots_and_config,
-            build,
-            ca.IndexedCARoots,
+            self._context, request, self._context.store.connect.roots_and_config, build
         )
 
     async def get_configuration(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -20,7 +18,6 @@ from proconsul.domain.mesh.discovery_chain.types import (
 )
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.mesh.config_entries.admission import require_for_entries
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, refuse
@@ -49,7 +46,7 @@ class DiscoveryChain:
         )
         store = self._context.store
 
-        def query(_acl: AclFilter) -> ScanResult:
+        def query(_acl: AclFilter) -> QueryResult[DiscoveryChainResponse]:
             require_for_entries(store, request.name, call.authorizer.service_read)
             found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
             ranking = store.metadata.get(RANKING)
@@ -63,14 +60,14 @@ class DiscoveryChain:
                 entries = replace(entries, failover=lambda _service: None)
             return QueryResult(index, self._compiled(request, entries), watch)
 
-        return await self._scanner.scan(
-            "Get", request, call, query, DiscoveryChainResponse, until_changed=True
-        )
+        return await self._scanner.scan("Get", request, call, query, until_changed=True)
 
     def _partition(self, request: DiscoveryChainRequest) -> str:
         return "default" if request.any_form or request.evaluate_in_partition is not UNSET else ""
 
-    def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:
+    def _compiled(
+        self, request: DiscoveryChainRequest, entries: ChainEntries
+    ) -> DiscoveryChainResponse:
         config = self._context.store.connect.config().value
         if config is None:
             raise RequestError("no cluster ca config setup")
@@ -99,7 +96,7 @@ class DiscoveryChain:
                 auto_virtual_ips=[row.address],
                 manual_virtual_ips=list(row.manual_ips or ()),
             )
-        return {"chain": compiled}
+        return DiscoveryChainResponse(chain=compiled)
 
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
         """Refuses requests if Connect is disabled, before they are forwarded."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -46,15 +45,15 @@ from proconsul.mesh.config_entries.intentions import (
 )
 from proconsul.mesh.config_entries.replication import replicator
 from proconsul.mesh.config_entries.transition import content
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Scanner, meta, read, refuse
+from proconsul.server.reads import RequestError, Scanner, read, refuse, with_meta
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.intention_migration import migrated_entries
 from proconsul.state.tables import entry_key
+from proconsul.state.watch import QueryResult
 from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
@@ -188,9 +187,8 @@ class ConfigEntries:
             require(OpaqueEntry(request.kind, request.name).can_read(call.authorizer))
             listed = await self.list(request, call)
             named = (row for row in listed.entries if go_lower(row.name) == go_lower(request.name))
-            return ce.ConfigEntryResponse(
-                entry=next(named, None), **meta(self._context, listed.index)
-            )
+            response = ce.ConfigEntryResponse(entry=next(named, None))
+            return with_meta(self._context, response, listed.index)
         try:
             wanted = make(request.kind, request.name)
         except ConfigEntryError as error:
@@ -198,15 +196,13 @@ class ConfigEntries:
         if not wanted.can_read(call.authorizer):
             raise read_denied(wanted)
 
-        def build(entry: c.ConfigEntry | None) -> dict[str, Any]:
+        def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
             # The stored entry may spell the name differently.
             require(entry is None or entry.can_read(call.authorizer))
-            return {"entry": entry}
+            return ce.ConfigEntryResponse(entry=entry)
 
         query = partial(self._context.store.config_entries.get, request.kind, request.name)
-        return await read(
-            self._context, request, query, build, ce.ConfigEntryResponse, until_changed=True
-        )
+        return await read(self._context, request, query, build, until_changed=True)
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind
@@ -216,7 +212,7 @@ class ConfigEntries:
         # A caller may be Consul 1.8, so it gets a later kind only if it names it.
         hidden = c.LATER_KINDS - {kind}
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedConfigEntries]]:
             index, entries, watch = self._context.store.config_entries.all(kind)
             shown = yield from filter_rows(
                 entries,
@@ -224,11 +220,10 @@ class ConfigEntries:
                     entry.KIND not in hidden and acl.note(entry.can_read(call.authorizer))
                 ),
             )
-            return acl.result(index, {"kind": kind, "entries": tuple(shown)}, watch)
+            response = ce.IndexedConfigEntries(kind=kind, entries=tuple(shown))
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan(
-            f"List {kind}", request, call, query, ce.IndexedConfigEntries, until_changed=True
-        )
+        return await self._scanner.scan(f"List {kind}", request, call, query, until_changed=True)
 
     async def list_all(
         self, request: o.DCSpecificRequest, call: Call
@@ -237,7 +232,7 @@ class ConfigEntries:
         store = self._context.store
         kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedGenericConfigEntries]]:
             def is_visible(entry: c.ConfigEntry) -> bool:
                 return entry.KIND in kinds and acl.note(entry.can_read(call.authorizer))
 
@@ -256,12 +251,12 @@ class ConfigEntries:
                     entries.append(entry if is_migrated else replace(entry, modify_index=index))
                     yield
             shown = yield from filter_rows(entries, is_visible)
-            fields = {"entries": tuple(shown), "opaque": tuple(filter(is_visible, stored.opaque))}
-            return acl.result(index, fields, watch)
+            response = ce.IndexedGenericConfigEntries(
+                entries=tuple(shown), opaque=tuple(filter(is_visible, stored.opaque))
+            )
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan(
-            "ListAll", request, call, query, ce.IndexedGenericConfigEntries
-        )
+        return await self._scanner.scan("ListAll", request, call, query)
 
     async def resolve_service(
         self, request: m.ServiceConfigRequest, call: Call
@@ -269,16 +264,14 @@ class ConfigEntries:
         """Returns the settings for a service's proxy and its upstreams."""
         call.authorizer.require("service:read", request.name)
 
-        def build(service: c.ServiceConfigEntry | None) -> dict[str, Any]:
+        def build(service: c.ServiceConfigEntry | None) -> ce.ServiceConfigResponse:
             require(service is None or service.can_read(call.authorizer))
             return resolve(request, self._context.store.config_entries.find)
 
         query = partial(
             self._context.store.config_entries.of_type, c.ServiceConfigEntry, request.name
         )
-        return await read(
-            self._context, request, query, build, ce.ServiceConfigResponse, until_changed=True
-        )
+        return await read(self._context, request, query, build, until_changed=True)
 
 
 def config_entries(context: ServerContext) -> Subsystem:

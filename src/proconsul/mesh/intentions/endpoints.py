@@ -24,7 +24,6 @@ from proconsul.domain.mesh.intentions.entries import has_later_matchers, source_
 from proconsul.mesh.config_entries.intentions import change_source
 from proconsul.mesh.config_entries.jwt_providers import providers_for
 from proconsul.mesh.intentions.replication import replicator, write_datacenter
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -32,6 +31,7 @@ from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.server.subsystem import Subsystem
+from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
@@ -206,46 +206,49 @@ class Intentions:
             raise RequestError(problem)
         intentions = self._context.store.intentions
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:
             index, intention, watch = yield from (
                 intentions.find_exact(exact) if exact else intentions.find(request.intention_id)
             )
             if intention is None:
                 raise RequestError(NOT_FOUND)
             require(ixn.can_read(intention, call.authorizer), "intention:read")
-            return acl.result(index, {"intentions": [intention]}, watch)
+            return acl.result(index, ixn.IndexedIntentions(intentions=[intention]), watch)
 
-        return await self._scanner.scan("Get", request, call, query, ixn.IndexedIntentions)
+        return await self._scanner.scan("Get", request, call, query)
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, ixn.Intention)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:
             index, found, watch = yield from self._context.store.intentions.all()
             shown = yield from acl.rows(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
-            fields: dict[str, object] = {"intentions": (yield from wanted.select(shown))}
+            response = ixn.IndexedIntentions(intentions=(yield from wanted.select(shown)))
             # A server of Consul that forwards our secondary's request drops `stored_intentions` and adds
             # `legacy`. Consul's own replication of rows sends neither, and would stop at this origin.
             if request.legacy is not UNSET and self._context.store.intentions.is_migrated:
-                fields["data_origin"] = ixn.ORIGIN_ENTRIES
-            return acl.result(index, fields, watch)
+                response = replace(response, data_origin=ixn.ORIGIN_ENTRIES)
+            return acl.result(index, response, watch)
 
-        def stored(acl: AclFilter) -> Steps[ScanResult]:
+        def stored(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:
             index, found, watch = self._context.store.intentions.stored()
             origin = ixn.ORIGIN_ENTRIES if self._context.store.intentions.is_migrated else UNSET
             rows = yield from acl.rows(found.rows, lambda row: ixn.can_read(row, authorizer))
             if request.legacy:
-                return acl.result(index, {"intentions": (yield from wanted.select(rows))}, watch)
+                response = ixn.IndexedIntentions(intentions=(yield from wanted.select(rows)))
+                return acl.result(index, response, watch)
             entries = yield from acl.rows(found.entries, lambda entry: entry.can_read(authorizer))
             return acl.result(
-                index, {"intentions": rows, "entries": entries, "data_origin": origin}, watch
+                index,
+                ixn.IndexedIntentions(intentions=rows, entries=entries, data_origin=origin),
+                watch,
             )
 
         asked = stored if request.stored_intentions or request.legacy else query
-        return await self._scanner.scan("List", request, call, asked, ixn.IndexedIntentions)
+        return await self._scanner.scan("List", request, call, asked)
 
     async def match(
         self, request: m.IntentionQueryRequest, call: Call
@@ -260,7 +263,7 @@ class Intentions:
         for entry in entries:
             call.authorizer.require("intention:read", entry.name)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentionMatches]]:
             index, found, watch = yield from self._context.store.intentions.all()
             matches, count = list[list[ixn.Intention] | None](), 0
             for entry in entries:
@@ -277,22 +280,20 @@ class Intentions:
                 matches.append(matching or None)
                 count += len(matches[-1] or ())
                 yield
-            fields: dict[str, object] = {"matches": matches}
             rows = (row for rows in matches for row in rows or ())
-            if providers := (yield from providers_for(self._context.store, rows, call.authorizer)):
-                fields["jwt_providers"] = providers
+            providers = yield from providers_for(self._context.store, rows, call.authorizer)
+            response = ixn.IndexedIntentionMatches(
+                matches=matches, jwt_providers=providers or UNSET
+            )
             metadata = self._context.store.metadata
             stored = metadata.get(ROLES)
             if (roles := stored.value) and roles.removals:
                 index = max(index, metadata.row(ROLES.key()).modify_index)
-                fields["removed_datacenters"] = tuple(
-                    sorted(roles.removed - {self._context.datacenter})
-                )
-            return acl.result(index, fields, watch.merged(stored.watch))
+                removed = tuple(sorted(roles.removed - {self._context.datacenter}))
+                response = replace(response, removed_datacenters=removed)
+            return acl.result(index, response, watch.merged(stored.watch))
 
-        return await self._scanner.scan(
-            "Match", request, call, query, ixn.IndexedIntentionMatches, until_changed=True
-        )
+        return await self._scanner.scan("Match", request, call, query, until_changed=True)
 
     async def check(
         self, request: m.IntentionQueryRequest, call: Call

@@ -22,12 +22,11 @@ from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.mesh.config_entries.admission import require_for_entries
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.virtual_ips import allocation
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Scanner, meta, refuse
+from proconsul.server.reads import RequestError, Scanner, refuse, with_meta
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.gateways import destinations
 from proconsul.state.tables import Tables
@@ -70,21 +69,21 @@ class VirtualIPs:
         refuse(long_name(ServiceName=source, GatewayMode=request.gateway_mode))
         authorizer.require("intention:read", source)
 
-        def query(_acl: AclFilter) -> Steps[ScanResult]:
+        def query(_acl: AclFilter) -> Steps[QueryResult[v.IndexedImplicitUpstreams]]:
             index, intentions, watch = yield from store.intentions.all()
             require_for_entries(store, source, authorizer.service_read)
             entries, records = self._mesh(), store.virtual_ips_version()
             mesh = entries.value or c.MeshConfigEntry()
             defaults = resolve(ServiceConfigRequest(name=source), store.config_entries.find)
-            fields = {
-                "upstreams": tuple(self._allowed(request, intentions, authorizer)),
-                "mesh_destinations_only": mesh.transparent_proxy.mesh_destinations_only,
-                "mutual_tls_mode": defaults["mutual_tls_mode"] or "",
-            }
+            response = v.IndexedImplicitUpstreams(
+                upstreams=tuple(self._allowed(request, intentions, authorizer)),
+                mesh_destinations_only=mesh.transparent_proxy.mesh_destinations_only,
+                mutual_tls_mode=defaults.mutual_tls_mode or "",
+            )
             watch = watch.merged(entries.watch).merged(records.watch)
-            return QueryResult(max(index, entries.index, records.index), fields, watch)
+            return QueryResult(max(index, entries.index, records.index), response, watch)
 
-        return await self._scanner.scan("Of", request, call, query, v.IndexedImplicitUpstreams)
+        return await self._scanner.scan("Of", request, call, query)
 
     async def upstream_names(
         self, request: ServiceSpecificRequest, call: Call, *, external: bool = False
@@ -99,7 +98,7 @@ class VirtualIPs:
             if bool(row.destination) == external
         )
         services = [ServiceName(name) for name in names if name != request.service_name]
-        return IndexedServiceList(services=services, **meta(self._context, found.index))
+        return with_meta(self._context, IndexedServiceList(services=services), found.index)
 
     def _allowed(
         self, request: v.ImplicitUpstreamsRequest, intentions: ixn.Ranked, authorizer: Authorizer

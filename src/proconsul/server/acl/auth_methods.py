@@ -28,8 +28,7 @@ class AuthMethods:
             self._context,
             request,
             lambda: self._rows.by_name(AUTH_METHODS, request.auth_method_name),
-            lambda found: {"auth_method": found},
-            r.ACLAuthMethodResponse,
+            lambda found: r.ACLAuthMethodResponse(auth_method=found),
             until_changed=True,
         )
 
@@ -40,10 +39,9 @@ class AuthMethods:
         return await self._system.listed(
             request,
             lambda: self._rows.all(AUTH_METHODS),
-            lambda rows: {
-                "auth_methods": [t.stub_of(row, t.ACLAuthMethodListStub) for row in rows] or None
-            },
-            r.ACLAuthMethodListResponse,
+            lambda rows: r.ACLAuthMethodListResponse(
+                auth_methods=[t.stub_of(row, t.ACLAuthMethodListStub) for row in rows] or None
+            ),
         )
 
     async def set(self, request: r.ACLAuthMethodSetRequest, call: Call) -> t.ACLAuthMethod:

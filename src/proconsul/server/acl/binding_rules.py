@@ -36,8 +36,7 @@ class BindingRules:
             self._context,
             request,
             lambda: self._rows.by_id(BINDING_RULES, request.binding_rule_id),
-            lambda found: {"binding_rule": found},
-            r.ACLBindingRuleResponse,
+            lambda found: r.ACLBindingRuleResponse(binding_rule=found),
             until_changed=True,
         )
 
@@ -52,8 +51,7 @@ class BindingRules:
         return await self._system.listed(
             request,
             lambda: self._rows.all(BINDING_RULES, wanted),
-            lambda rows: {"binding_rules": rows},
-            r.ACLBindingRuleListResponse,
+            lambda rows: r.ACLBindingRuleListResponse(binding_rules=rows),
         )
 
     async def set(self, request: r.ACLBindingRuleSetRequest, call: Call) -> t.ACLBindingRule:

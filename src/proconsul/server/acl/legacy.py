@@ -6,8 +6,6 @@ agents ask `ACL.GetPolicy`. The other calls are for the HTTP interface of that t
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import ROOTS
@@ -23,7 +21,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.checks import new_id
 from proconsul.server.acl.system import AclDisabledError, AclSystem
-from proconsul.server.reads import RequestError, meta, read
+from proconsul.server.reads import RequestError, read, with_meta
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
 
@@ -78,16 +76,12 @@ class Legacy:
             raise RequestError(f"ACL rule compilation failed: {error}") from error
 
     async def get(self, request: r.ACLSpecificRequest, _call: Call) -> r.IndexedACLs:
-        def build(token: t.ACLToken | None) -> dict[str, Any]:
+        def build(token: t.ACLToken | None) -> r.IndexedACLs:
             found = None if token is None else legacy_of(token)
-            return {"acls": None if found is None else [found]}
+            return r.IndexedACLs(acls=None if found is None else [found])
 
         return await read(
-            self._context,
-            request,
-            lambda: self._rows.token_by_secret(request.acl),
-            build,
-            r.IndexedACLs,
+            self._context, request, lambda: self._rows.token_by_secret(request.acl), build
         )
 
     async def list(self, request: DCSpecificRequest, call: Call) -> r.IndexedACLs:
@@ -97,8 +91,7 @@ class Legacy:
         return await self._system.listed(
             request,
             lambda: self._rows.tokens(local=False, global_=True),
-            lambda acls: {"acls": acls or None},
-            r.IndexedACLs,
+            lambda acls: r.IndexedACLs(acls=acls or None),
             lambda token: None if token.is_expired(now_ns()) else legacy_of(token),
         )
 
@@ -118,13 +111,13 @@ class Legacy:
         parent = "manage" if token.type == t.TYPE_MANAGEMENT else settings.default_policy
         tag = f"{parent}:{policy['ID']}"
         is_known = request.e_tag == tag
-        return r.ACLPolicyResolveLegacyResponse(
+        response = r.ACLPolicyResolveLegacyResponse(
             e_tag=tag,
             parent="" if is_known else parent,
             policy=None if is_known else policy,
             ttl_ns=int(settings.token_ttl_s * 1e9),
-            **meta(self._context, 0),
         )
+        return with_meta(self._context, response)
 
     async def replication_status(
         self, _request: DCSpecificRequest, _call: Call

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -15,7 +13,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import identified, rows_of_token
 from proconsul.server.acl.read_only import READ_ONLY, is_missing, store_if_linked
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.reads import RequestError, meta, read
+from proconsul.server.reads import RequestError, read, with_meta
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import POLICIES
 from proconsul.util.gocase import go_lower
@@ -36,25 +34,25 @@ class Policies:
                 if request.policy_id
                 else self._rows.by_name(POLICIES, request.policy_name)
             ),
-            lambda found: {"policy": READ_ONLY if is_missing(self._system, wanted) else found},
-            r.ACLPolicyResponse,
+            lambda found: r.ACLPolicyResponse(
+                policy=READ_ONLY if is_missing(self._system, wanted) else found
+            ),
             until_changed=True,
         )
 
     async def list(self, request: r.ACLPolicyListRequest, call: Call) -> r.ACLPolicyListResponse:
         call.authorizer.require("acl:read")
 
-        def build(stubs: list[t.ACLPolicyListStub]) -> dict[str, Any]:
+        def build(stubs: list[t.ACLPolicyListStub]) -> r.ACLPolicyListResponse:
             is_wanted = request.include_unstored and not self._context.has_consul_servers()
             if is_wanted and stubs and all(stub.id != READ_ONLY.id for stub in stubs):
                 stubs.insert(1, t.stub_of(READ_ONLY, t.ACLPolicyListStub))  # sorted by ID
-            return {"policies": stubs or None}
+            return r.ACLPolicyListResponse(policies=stubs or None)
 
         return await self._system.listed(
             request,
             lambda: self._rows.all(POLICIES),
             build,
-            r.ACLPolicyListResponse,
             lambda row: t.stub_of(row, t.ACLPolicyListStub),
         )
 
@@ -65,8 +63,7 @@ class Policies:
         return await self._system.listed(
             request,
             lambda: self._rows.by_ids(POLICIES, ids or ()),
-            lambda rows: {"policies": rows},
-            r.ACLPolicyBatchResponse,
+            lambda rows: r.ACLPolicyBatchResponse(policies=rows),
         )
 
     async def resolve(
@@ -77,7 +74,7 @@ class Policies:
         rows: dict[str, t.ACLPolicy | None] = dict.fromkeys(linked_policies(token, roles))
         rows.update((policy.id, policy) for policy in valid)
         found = rows_of_token(request.policy_ids, rows)
-        return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
+        return with_meta(self._context, r.ACLPolicyBatchResponse(policies=found))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:
         call.authorizer.require("acl:write")

@@ -20,7 +20,7 @@ from proconsul.server.acl.checks import (
 )
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.reads import meta, read
+from proconsul.server.reads import read, with_meta
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.steps import map_rows
@@ -40,8 +40,7 @@ class Roles:
                 if request.role_id
                 else self._rows.by_name(ROLES, request.role_name)
             ),
-            lambda found: {"role": found},
-            r.ACLRoleResponse,
+            lambda found: r.ACLRoleResponse(role=found),
             until_changed=True,
         )
 
@@ -54,8 +53,7 @@ class Roles:
         return await self._system.listed(
             request,
             lambda: self._rows.all(ROLES, wanted),
-            lambda rows: {"roles": rows},
-            r.ACLRoleListResponse,
+            lambda rows: r.ACLRoleListResponse(roles=rows),
         )
 
     async def batch_read(
@@ -65,8 +63,7 @@ class Roles:
         return await self._system.listed(
             request,
             lambda: self._rows.by_ids(ROLES, ids or ()),
-            lambda rows: {"roles": rows},
-            r.ACLRoleBatchResponse,
+            lambda rows: r.ACLRoleBatchResponse(roles=rows),
         )
 
     async def resolve(
@@ -81,7 +78,7 @@ class Roles:
         found = rows_of_token(request.role_ids, rows)
         if found:
             found = await run_steps(map_rows(found, self._rows.refresher(ROLES)))
-        return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
+        return with_meta(self._context, r.ACLRoleBatchResponse(roles=found))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:
         call.authorizer.require("acl:write")

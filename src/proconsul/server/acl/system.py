@@ -110,8 +110,7 @@ class AclSystem:
         self,
         request: QueryOptions,
         rows: Callable[[], Steps[QueryResult[list[T]]]],
-        build: Callable[[list[Any]], dict[str, Any]],
-        response: type[M],
+        build: Callable[[list[Any]], M],
         shown: Callable[[T], Any] = lambda row: row,
     ) -> M:
         """Answers with many rows, in steps. `shown` converts a row, and returns None to leave it out.
@@ -119,13 +118,13 @@ class AclSystem:
         Callers do not share the evaluation, because tokens expire without a commit.
         """
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[M]]:
             index, found, watch = yield from rows()
             return QueryResult(
                 index, build(list(filter(None, (yield from map_rows(found, shown))))), watch
             )
 
-        return await scan(self.context, request, lambda: run_steps(query()), response)
+        return await scan(self.context, request, lambda: run_steps(query()))
 
     # -- writes ----------------------------------------------------------------------------
 

@@ -7,7 +7,6 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -49,23 +48,19 @@ class Tokens:
         if by_accessor:
             call.authorizer.require("acl:read")
 
-        def build(found: t.ACLToken | None) -> dict[str, Any]:
+        def build(found: t.ACLToken | None) -> r.ACLTokenResponse:
             token = found
             if token is not None and by_accessor:
                 token = _visible(token, call)
             redacted = token is not None and token.secret_id == t.REDACTED
             if token is not None and token.is_expired(self._context.unix_ns()):
                 token = None
-            return {
-                "token": token,
-                "redacted": redacted,
-                "source_datacenter": request.datacenter,
-            }
+            return r.ACLTokenResponse(
+                token=token, redacted=redacted, source_datacenter=request.datacenter
+            )
 
         query = self._rows.token_by_accessor if by_accessor else self._rows.token_by_secret
-        response = await read(
-            self._context, request, lambda: query(request.token_id), build, r.ACLTokenResponse
-        )
+        response = await read(self._context, request, lambda: query(request.token_id), build)
         if not request.expanded or (token := response.token) is None:
             return response
         ids, settings = [link.id for link in token.roles or ()], self._system.settings
@@ -109,7 +104,7 @@ class Tokens:
             method=request.auth_method,
         )
         return await self._system.listed(
-            request, rows, lambda stubs: {"tokens": stubs}, r.ACLTokenListResponse, shown
+            request, rows, lambda stubs: r.ACLTokenListResponse(tokens=stubs), shown
         )
 
     async def batch_read(
@@ -123,12 +118,11 @@ class Tokens:
         return await self._system.listed(
             request,
             lambda: self._rows.by_ids(TOKENS, asked if authorizer.acl_read() else ()),
-            lambda tokens: {
-                "tokens": tokens,
-                "redacted": bool(tokens) and not authorizer.acl_write(),
-                "removed": bool(asked) and not authorizer.acl_read(),
-            },
-            r.ACLTokenBatchResponse,
+            lambda tokens: r.ACLTokenBatchResponse(
+                tokens=tokens,
+                redacted=bool(tokens) and not authorizer.acl_write(),
+                removed=bool(asked) and not authorizer.acl_read(),
+            ),
             lambda token: _visible(token, call),
         )
 

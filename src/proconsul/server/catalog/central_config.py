@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.config_entries.kinds import PROXY_CONFIG_GLOBAL, PROXY_DEFAULTS
-from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh.config_entries.resolve import (
     Find,
     merged,
@@ -39,7 +38,7 @@ def merge_rows(
 def merge_service(service: c.NodeService, find: Find) -> c.NodeService:
     if not takes_defaults(service):
         return service
-    return merged(service, ServiceConfigResponse(**resolve(request_for(service), find)))
+    return merged(service, resolve(request_for(service), find))
 
 
 def merge_instance(row: c.CheckServiceNode, find: Find) -> c.CheckServiceNode:

@@ -96,9 +96,9 @@ class Coordinates:
                 readable=acl.reports or authorizer.node_read_any()
             ),
             visible=lambda row: authorizer.node_read(row.node),
-            build=lambda rows: {"coordinates": rows},
+            build=lambda rows: co.IndexedCoordinates(coordinates=rows),
         )
-        return await self._scanner.scan("ListNodes", request, call, query, co.IndexedCoordinates)
+        return await self._scanner.scan("ListNodes", request, call, query)
 
     async def node(self, request: o.NodeSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer.node_read
@@ -107,8 +107,9 @@ class Coordinates:
             self._context,
             request,
             lambda: self._context.store.coordinates.of_node(request.node),
-            lambda rows: {"coordinates": [row for row in rows if authorizer(row.node)]},
-            co.IndexedCoordinates,
+            lambda rows: co.IndexedCoordinates(
+                coordinates=[row for row in rows if authorizer(row.node)]
+            ),
         )
 
     def endpoints(self) -> list[Endpoint]:

@@ -17,7 +17,6 @@ from proconsul.domain.filters.filter import Filter
 from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.pool import GossipPool
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
@@ -95,15 +94,15 @@ class Catalog:
             ),
             visible=lambda row: authorizer.node_read(row.node),
             wanted=wanted,
-            build=lambda rows: {"nodes": near(self._context, request.source, rows)},
+            build=lambda rows: c.IndexedNodes(nodes=near(self._context, request.source, rows)),
         )
-        return await self._scanner.scan("ListNodes", request, call, query, c.IndexedNodes)
+        return await self._scanner.scan("ListNodes", request, call, query)
 
     async def list_services(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServices:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.ServiceNode)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedServices]]:
             if request.filter:
                 return (yield from self._chosen_services(request, wanted, acl))
             index, found, watch = yield from self._context.store.catalog.services(
@@ -112,13 +111,13 @@ class Catalog:
             shown = yield from acl.rows(
                 found.items(), lambda item: authorizer.service_read(item[0])
             )
-            return acl.result(index, {"services": dict(shown)}, watch)
+            return acl.result(index, c.IndexedServices(services=dict(shown)), watch)
 
-        return await self._scanner.scan("ListServices", request, call, query, c.IndexedServices)
+        return await self._scanner.scan("ListServices", request, call, query)
 
     def _chosen_services(
         self, request: o.DCSpecificRequest, wanted: Filter, acl: AclFilter
-    ) -> Steps[ScanResult]:
+    ) -> Steps[QueryResult[c.IndexedServices]]:
         """Returns the services with an instance that matches the filter and whose node may be read."""
         index, dump, watch = yield from self._context.store.catalog.service_dump(
             readable=acl.reports or acl.authorizer.service_read_any()
@@ -129,7 +128,7 @@ class Catalog:
         rows = yield from map_rows(dump, lambda row: service_node(row.node, row.service))
         rows = yield from wanted.select(rows)
         found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
-        return acl.result(index, {"services": found}, watch)
+        return acl.result(index, c.IndexedServices(services=found), watch)
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
         authorizer = call.authorizer
@@ -139,9 +138,11 @@ class Catalog:
                 readable=acl.reports or authorizer.service_read_any()
             ),
             visible=authorizer.service_read,
-            build=lambda names: {"services": [c.ServiceName(name) for name in names]},
+            build=lambda names: c.IndexedServiceList(
+                services=[c.ServiceName(name) for name in names]
+            ),
         )
-        return await self._scanner.scan("ServiceList", request, call, query, c.IndexedServiceList)
+        return await self._scanner.scan("ServiceList", request, call, query)
 
     async def service_nodes(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -171,10 +172,12 @@ class Catalog:
             fetch=fetch,
             visible=partial(sees_row, authorizer),
             wanted=wanted,
-            build=lambda rows: {"service_nodes": near(self._context, request.source, rows)},
+            build=lambda rows: c.IndexedServiceNodes(
+                service_nodes=near(self._context, request.source, rows)
+            ),
         )
         count_query(self._context, "consul.catalog.service.query", request.service_name)
-        return await self._scanner.scan("ServiceNodes", request, call, query, c.IndexedServiceNodes)
+        return await self._scanner.scan("ServiceNodes", request, call, query)
 
     def _visible_node(self, name_or_id: str, acl: AclFilter) -> QueryResult[c.NodeServices | None]:
         """A hidden node is noted only by its name, since prefixes would reveal its ID digit by digit."""
@@ -191,17 +194,18 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeServices]]:
             index, found, watch = self._visible_node(request.node, acl)
             if found is None:
-                return acl.result(index, {"node_services": None}, watch)
+                return acl.result(index, c.IndexedNodeServices(node_services=None), watch)
             allowed = yield from acl.rows(
                 (found.services or {}).values(), lambda row: sees_service(authorizer, row.service)
             )
             services = yield from wanted.select_values({row.id: row for row in allowed})
-            return acl.result(index, {"node_services": replace(found, services=services)}, watch)
+            response = c.IndexedNodeServices(node_services=replace(found, services=services))
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan("NodeServices", request, call, query, c.IndexedNodeServices)
+        return await self._scanner.scan("NodeServices", request, call, query)
 
     async def node_service_list(
         self, request: o.NodeSpecificRequest, call: Call
@@ -211,10 +215,11 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeServiceList]]:
             index, found, watch = self._visible_node(request.node, acl)
             if found is None:
-                return acl.result(index, {"node_services": c.NodeServiceList()}, watch)
+                response = c.IndexedNodeServiceList(node_services=c.NodeServiceList())
+                return acl.result(index, response, watch)
             services = (found.services or {}).values()
             allowed = yield from acl.rows(
                 services, lambda row: sees_service(authorizer, row.service)
@@ -227,11 +232,13 @@ class Catalog:
             shown = yield from wanted.select(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
-            return acl.result(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
+            return acl.result(
+                index,
+                c.IndexedNodeServiceList(node_services=c.NodeServiceList(found.node, some)),
+                watch,
+            )
 
-        return await self._scanner.scan(
-            "NodeServiceList", request, call, query, c.IndexedNodeServiceList
-        )
+        return await self._scanner.scan("NodeServiceList", request, call, query)
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""

@@ -20,11 +20,11 @@ from proconsul.domain.mesh.gateways import (
     ServiceInfo,
 )
 from proconsul.domain.mesh.rules import is_terminating
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
 
@@ -42,16 +42,15 @@ class Gateways:
         authorizer = call.authorizer
         authorizer.require("service:read", request.service_name)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[IndexedGatewayServices]]:
             index, rows, watch = self._context.store.gateways.services_of(request.service_name)
             shown = yield from acl.rows(rows, lambda row: _sees_names(authorizer, row))
             # Consul answers null only if ACLs are off and there are no services.
             is_null = not rows and authorizer.is_unrestricted()
-            return acl.result(index, {"services": None if is_null else shown}, watch)
+            response = IndexedGatewayServices(services=None if is_null else shown)
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan(
-            "GatewayServices", request, call, query, IndexedGatewayServices
-        )
+        return await self._scanner.scan("GatewayServices", request, call, query)
 
     async def dump(self, request: o.ServiceSpecificRequest, call: Call) -> IndexedServiceDump:
         """Returns the same services with their instances."""
@@ -60,11 +59,11 @@ class Gateways:
         authorizer = call.authorizer
         authorizer.require("service:read", request.service_name)
         query = partial(self._with_instances, request.service_name)
-        return await self._scanner.scan(
-            "GatewayServiceDump", request, call, query, IndexedServiceDump
-        )
+        return await self._scanner.scan("GatewayServiceDump", request, call, query)
 
-    def _with_instances(self, gateway: str, acl: AclFilter) -> Steps[ScanResult]:
+    def _with_instances(
+        self, gateway: str, acl: AclFilter
+    ) -> Steps[QueryResult[IndexedServiceDump]]:
         store = self._context.store
         index, services, watch = store.gateways.services_of(gateway)
         watches = []
@@ -78,7 +77,8 @@ class Gateways:
                 rows.append(ServiceInfo(gateway_service=service))
             yield
         rows = yield from acl.rows(rows, partial(_sees, acl.authorizer))
-        return acl.result(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
+        response = IndexedServiceDump(dump=rows or None)
+        return acl.result(index, response, store.catalog.merged(watch, watches))
 
     async def of_service(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -89,21 +89,20 @@ class Gateways:
         authorizer = call.authorizer
         authorizer.require("service:read", request.service_name)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[IndexedCheckServiceNodes]]:
             index, rows, watch = yield from self._context.store.catalog.check_service_nodes(
                 request.service_name, connect=True, readable=acl.sees_instances
             )
             rows = yield from filter_rows(rows, is_terminating)
-            return acl.result(index, {"nodes": (yield from acl.instances(rows))}, watch)
+            response = IndexedCheckServiceNodes(nodes=(yield from acl.instances(rows)))
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan(
-            "ServiceGateways", request, call, query, IndexedCheckServiceNodes
-        )
+        return await self._scanner.scan("ServiceGateways", request, call, query)
 
     async def of_peers(self, request: o.DCSpecificRequest, _call: Call) -> o.QueryMeta:
         """Returns no services. Consul's mesh gateways and transparent proxies wait for this response."""
         query = partial(self._context.store.config_entries.get, MESH, MESH)
-        return await read(self._context, request, query, lambda _: {}, o.QueryMeta)
+        return await read(self._context, request, query, lambda _: o.QueryMeta())
 
     def endpoints(self) -> list[Endpoint]:
         """The methods of `Catalog` and `Internal` about gateways."""

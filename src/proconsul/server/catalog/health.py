@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require, sees_row
 from proconsul.domain import options as o
@@ -15,7 +16,6 @@ from proconsul.domain.mesh.config_entries.kinds import SERVICE_FAILOVER
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover, fails_over
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.options import QuerySource
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -52,9 +52,11 @@ class HealthEndpoints:
             fetch=fetch,
             visible=lambda row: sees_row(call.authorizer, row),
             wanted=wanted,
-            build=lambda rows: {"health_checks": near(self._context, source, rows)},
+            build=lambda rows: c.IndexedHealthChecks(
+                health_checks=near(self._context, source, rows)
+            ),
         )
-        return await self._scanner.scan(method, request, call, query, c.IndexedHealthChecks)
+        return await self._scanner.scan(method, request, call, query)
 
     async def checks_in_state(
         self, request: o.ChecksInStateRequest, call: Call
@@ -113,7 +115,7 @@ class HealthEndpoints:
         meta = (request.node_meta_filters or {}).items()
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedCheckServiceNodes]]:
             store = self._context.store
             name = acl.visible_name(request.service_name, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
@@ -136,16 +138,14 @@ class HealthEndpoints:
                     rows, partial(_is_healthy, request.health_filter_type)
                 )
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
-            result = acl.result(index, {"nodes": rows}, watch)
+            result = acl.result(index, c.IndexedCheckServiceNodes(nodes=rows), watch)
             is_visible = name == request.service_name
             if request.with_failover and is_visible and not any(row.is_passing for row in rows):
                 return _with_failover(store, name, result)
             return result
 
         count_query(self._context, "consul.health.service.query", request.service_name)
-        return await self._scanner.scan(
-            "ServiceNodes", request, call, query, c.IndexedCheckServiceNodes
-        )
+        return await self._scanner.scan("ServiceNodes", request, call, query)
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Health`."""
@@ -161,12 +161,14 @@ def _is_healthy(filter_type: int, row: c.CheckServiceNode) -> bool:
     return not row.is_critical if filter_type == _EXCLUDE_CRITICAL else row.is_passing
 
 
-def _with_failover(store: Store, service: str, local: ScanResult) -> ScanResult:
+def _with_failover(
+    store: Store, service: str, local: QueryResult[c.IndexedCheckServiceNodes]
+) -> QueryResult[c.IndexedCheckServiceNodes]:
     """Adds the datacenters to which DNS fails over. A blocking query also ends when these change."""
     index, _, watch = store.config_entries.get(SERVICE_FAILOVER, service)
-    fields, entries = local.value, ChainEntries.of(store.config_entries.find)
+    response, entries = local.value, ChainEntries.of(store.config_entries.find)
     if fails_over(service, entries):
         ranking = store.metadata.get(RANKING)
         index, watch = max(index, ranking.index), watch.merged(ranking.watch)
-        fields = {**fields, "failover": dns_failover(service, entries, ranking.value or ())}
-    return QueryResult(max(index, local.index), fields, watch.merged(local.watch))
+        response = replace(response, failover=dns_failover(service, entries, ranking.value or ()))
+    return QueryResult(max(index, local.index), response, watch.merged(local.watch))

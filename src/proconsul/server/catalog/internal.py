@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
+from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.requests import IntentionQueryRequest
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.overviews import count_by_health, intentions_behind, topology
@@ -16,6 +18,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
 
 
@@ -39,7 +42,7 @@ class Internal:
         # Consul's NodeInfo takes no filter.
         wanted = await load_filter(options.filter if node is None else "", c.NodeInfo)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeDump]]:
             index, rows, watch = yield from self._context.store.catalog.node_dump(
                 node, readable=acl.reports or authorizer.node_read_any()
             )
@@ -47,17 +50,17 @@ class Internal:
                 rows = yield from acl.rows(rows, lambda row: authorizer.node_read(row.node))
                 rows = yield from map_rows(rows, acl.visible_part)
             rows = yield from wanted.select(rows)
-            return acl.result(index, {"dump": rows}, watch)
+            return acl.result(index, c.IndexedNodeDump(dump=rows), watch)
 
         method = "NodeDump" if node is None else "NodeInfo"
-        return await self._scanner.scan(method, options, call, query, c.IndexedNodeDump)
+        return await self._scanner.scan(method, options, call, query)
 
     async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
         kind = request.service_kind if request.use_service_kind else None
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[c.ServiceDump]]:
             catalog, since = self._context.store.catalog, request.mesh_since
             readable = acl.reports or (authorizer.node_read_any() and authorizer.service_read_any())
             if since is None:
@@ -66,22 +69,21 @@ class Internal:
                 index, rows, watch = yield from catalog.mesh_dump(readable=readable)
             rows = yield from acl.instances(rows)
             rows = yield from wanted.select(rows)
-            fields: dict[str, Any] = (
-                {"nodes": rows} if since is None else self._changes(rows, since)
-            )
+            dump = c.ServiceDump(nodes=rows) if since is None else self._changes(rows, since)
             if kind is None and request.peer_name == "":  # only today's Consul sends this field
-                fields["gateways"] = []
+                gateways: list[GatewayService] = []
                 for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
                     links = self._context.store.gateways.services_of(name).value
-                    fields["gateways"] += (
+                    gateways += (
                         row for row in links if acl.note(authorizer.service_read(row.service.name))
                     )
                     yield
-            return acl.result(index, fields, watch)
+                dump = replace(dump, gateways=gateways)
+            return acl.result(index, dump, watch)
 
-        return await self._scanner.scan("ServiceDump", request, call, query, c.ServiceDump)
+        return await self._scanner.scan("ServiceDump", request, call, query)
 
-    def _changes(self, rows: list[c.CheckServiceNode], since: int) -> dict[str, Any]:
+    def _changes(self, rows: list[c.CheckServiceNode], since: int) -> c.ServiceDump:
         """Returns the rows whose service has changed after the index `since`, and the versions of all."""
         versions: dict[str, tuple[int, int]] = {}
         changed = []
@@ -91,7 +93,7 @@ class Internal:
             versions[name] = (index, count + 1)
             if index > since:
                 changed.append(row)
-        return {"nodes": changed, "versions": versions}
+        return c.ServiceDump(nodes=changed, versions=versions)
 
     async def overview(self, request: o.DCSpecificRequest, call: Call) -> dict[str, Any]:
         call.authorizer.require("operator:read")

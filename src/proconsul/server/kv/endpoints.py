@@ -11,7 +11,6 @@ from proconsul.domain.base import is_byte_field
 from proconsul.domain.kv import types as kv
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
@@ -20,6 +19,7 @@ from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.server.subsystem import Subsystem
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows
 
 log = logging.getLogger("proconsul.server.kvs")
@@ -59,8 +59,7 @@ class Kvs:
             self._context,
             request,
             lambda: self._context.store.kv.get(request.key),
-            lambda row: {"entries": None if row is None else [row]},
-            kv.IndexedDirEntries,
+            lambda row: kv.IndexedDirEntries(entries=None if row is None else [row]),
             until_changed=True,
         )
 
@@ -69,20 +68,21 @@ class Kvs:
         self._require_list(authorizer, request.key)
         store, prefix = self._context.store, request.key
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[kv.IndexedDirEntries]]:
             hidden = HiddenKeys(store, prefix, acl)
             index, rows, watch = yield from store.kv.entries(prefix, authorizer.key_scopes(prefix))
             if not authorizer.is_unrestricted():
                 rows = yield from filter_rows(rows, lambda row: hidden.shows(row.key))
-            return acl.result(index, {"entries": rows or None}, hidden.watched(watch))
+            response = kv.IndexedDirEntries(entries=rows or None)
+            return acl.result(index, response, hidden.watched(watch))
 
-        return await self._scanner.scan("List", request, call, query, kv.IndexedDirEntries)
+        return await self._scanner.scan("List", request, call, query)
 
     async def list_keys(self, request: kv.KeyListRequest, call: Call) -> kv.IndexedKeyList:
         authorizer = call.authorizer
         self._require_list(authorizer, request.prefix)
 
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[kv.IndexedKeyList]]:
             hidden = HiddenKeys(self._context.store, request.prefix, acl)
             index, keys, watch = yield from self._context.store.kv.keys(
                 request.prefix,
@@ -90,9 +90,9 @@ class Kvs:
                 None if authorizer.is_unrestricted() else hidden.shows,
                 authorizer.key_scopes(request.prefix),
             )
-            return acl.result(index, {"keys": keys or None}, hidden.watched(watch))
+            return acl.result(index, kv.IndexedKeyList(keys=keys or None), hidden.watched(watch))
 
-        return await self._scanner.scan("ListKeys", request, call, query, kv.IndexedKeyList)
+        return await self._scanner.scan("ListKeys", request, call, query)
 
     def _require_list(self, authorizer: Authorizer, prefix: str) -> None:
         """With `acl.enable_key_list_policy`, permission to read the keys is not enough to list them."""

@@ -38,7 +38,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_permissions import GET, TxnPermissions
-from proconsul.server.reads import RequestError, meta, refuse
+from proconsul.server.reads import RequestError, refuse, with_meta
 from proconsul.state.txn import Results, TreeResult, TxnOutcome
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows
@@ -153,22 +153,20 @@ class Txn:
         ops = _bounded(request.ops)
         if request.require_consistent:
             await self._context.consistent_read()
-        head = meta(self._context, 0)
+        response = with_meta(self._context, TxnReadResponse())
         prepared, errors = self._prepared(ops, call.authorizer)
         errors += [TxnError(at, _WRITES) for at, op in enumerate(ops) if writes(op)]
         if errors:
-            return TxnReadResponse(errors=errors, **head)
+            return replace(response, errors=errors)
         self._check_trees(prepared.values())
         results, errors = self._context.store.read_transaction(_for_state(prepared.values()))
         if errors:
-            return TxnReadResponse(errors=_numbered(errors, prepared), **head)
+            return replace(response, errors=_numbered(errors, prepared))
         allowed = _allowed(_for_caller(results, prepared.values()), call.authorizer)
         acl = AclFilter(call.authorizer, request.token)
         if acl.reports:
             await run_steps(self._note_hidden(ops, prepared, acl))
-        return TxnReadResponse(
-            results=await run_steps(allowed), is_filtered=acl.is_filtered, **head
-        )
+        return replace(response, results=await run_steps(allowed), is_filtered=acl.is_filtered)
 
     def _note_hidden(
         self, ops: list[TxnOp], prepared: dict[int, TxnOp], acl: AclFilter

@@ -121,8 +121,7 @@ class OperatorEndpoints:
             self._context,
             request,
             store.catalog.version,
-            lambda _: {"usage": {self._context.datacenter: usage(store.tables)}},
-            op.Usage,
+            lambda _: op.Usage(usage={self._context.datacenter: usage(store.tables)}),
         )
         found = dict(local.usage or {})
         if request.is_global:

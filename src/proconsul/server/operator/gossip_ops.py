@@ -17,7 +17,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, meta
+from proconsul.server.reads import RequestError, with_meta
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.internal")
@@ -107,7 +107,7 @@ class GossipOps:
             raise RequestError(
                 f'1 error occurred:\n\t* error broadcasting event to segment "": {error}\n\n'
             ) from error
-        return ops.EventFireResponse(**meta(self._context, 0))
+        return with_meta(self._context, ops.EventFireResponse())
 
     def endpoints(self) -> list[Endpoint]:
         """The part of `Internal` that is about gossip."""

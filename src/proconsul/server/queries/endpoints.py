@@ -6,7 +6,6 @@ import logging
 import uuid
 from collections.abc import Callable
 from contextlib import nullcontext
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,13 +18,12 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.queries import types as q
 from proconsul.domain.queries.template import compile_template
-from proconsul.reads.query_cache import ScanResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
-from proconsul.server.reads import RequestError, Scanner, meta, read
+from proconsul.server.reads import RequestError, Scanner, read, with_meta
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key
 from proconsul.state.prepared_queries import QueryError
@@ -137,31 +135,32 @@ class PreparedQueryEndpoints:
                 raise QueryNotFoundError
             return QueryResult(index, found, watch)
 
-        def build(found: q.PreparedQuery) -> dict[str, Any]:
+        def build(found: q.PreparedQuery) -> q.IndexedPreparedQueries:
             if found.acl_prefix is None:  # everybody who knows the ID may see it
-                return {"queries": [_redacted(authorizer, found)]}
-            return {"queries": [_shown(authorizer, found)]}
+                return q.IndexedPreparedQueries(queries=[_redacted(authorizer, found)])
+            return q.IndexedPreparedQueries(queries=[_shown(authorizer, found)])
 
-        return await read(self._context, request, query, build, q.IndexedPreparedQueries)
+        return await read(self._context, request, query, build)
 
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
-        def query(acl: AclFilter) -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[QueryResult[q.IndexedPreparedQueries]]:
             index, found, watch = self._context.store.queries.all()
             shown = yield from map_rows(found, lambda row: _visible(call.authorizer, row))
             # As in Consul, queries without a name do not count: they are never meant to be listed.
             acl.note(
                 all(kept or row.acl_prefix is None for row, kept in zip(found, shown, strict=True))
             )
-            return acl.result(index, {"queries": list(filter(None, shown)) or None}, watch)
+            response = q.IndexedPreparedQueries(queries=list(filter(None, shown)) or None)
+            return acl.result(index, response, watch)
 
-        return await self._scanner.scan("List", request, call, query, q.IndexedPreparedQueries)
+        return await self._scanner.scan("List", request, call, query)
 
     async def explain(
         self, request: q.PreparedQueryExecuteRequest, call: Call
     ) -> q.PreparedQueryExplainResponse:
         query = await self._execution.resolved(request)
         shown = _shown(call.authorizer, query)
-        return q.PreparedQueryExplainResponse(query=shown, **meta(self._context, 0))
+        return with_meta(self._context, q.PreparedQueryExplainResponse(query=shown))
 
 
 def _require_write(authorizer: Authorizer, query: q.PreparedQuery) -> None:

@@ -24,7 +24,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected
-from proconsul.server.reads import meta
+from proconsul.server.reads import with_meta
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import LogDeduplicator
 
@@ -96,14 +96,14 @@ class Execution:
         rows = await run_steps(selected(context.store, query, acl.sees_instances, connect=connect))
         rows = await run_steps(acl.instances(rows))
         context.rng.shuffle(rows)
-        return q.PreparedQueryExecuteResponse(
+        response = q.PreparedQueryExecuteResponse(
             service=query.service.service,
             nodes=q.InAnyOrder(rows),
             dns=query.dns,
             is_filtered=acl.is_filtered,
             datacenter=context.datacenter,
-            **meta(context, 0),
         )
+        return with_meta(context, response)
 
     def _sorted(
         self,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -15,7 +14,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Scanner, meta, read, select_rows
+from proconsul.server.reads import RequestError, Scanner, read, select_rows, with_meta
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
@@ -86,7 +85,6 @@ class Sessions:
             request,
             lambda: self._context.store.sessions.get(session_id),
             lambda row: _allowed(row, AclFilter(call.authorizer, request.token)),
-            s.IndexedSessions,
             until_changed=True,
         )
 
@@ -116,19 +114,19 @@ class Sessions:
         query = select_rows(
             fetch=lambda acl: rows(acl.reports or authorizer.session_read_any()),
             visible=lambda row: authorizer.session_read(row.node),
-            build=lambda shown: {"sessions": shown or None},
+            build=lambda shown: s.IndexedSessions(sessions=shown or None),
         )
-        return await self._scanner.scan(method, request, call, query, s.IndexedSessions)
+        return await self._scanner.scan(method, request, call, query)
 
     async def renew(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:
         session_id = _check_id(request.session_id or request.session)
         found = self._context.store.sessions.get(session_id)
-        head = meta(self._context, found.index)
+        response = with_meta(self._context, s.IndexedSessions(), found.index)
         if found.value is None:
-            return s.IndexedSessions(**head)
+            return response
         require(call.authorizer.session_write(found.value.node), "session:write")
         self._timers.reset(found.value)
-        return s.IndexedSessions(sessions=[found.value], **head)
+        return replace(response, sessions=[found.value])
 
 
 def _of_somebody(request: s.SessionRequest) -> s.SessionRequest:
@@ -146,9 +144,9 @@ def _check_id(session_id: str) -> str:
     return session_id
 
 
-def _allowed(row: s.Session | None, acl: AclFilter) -> dict[str, Any]:
-    is_shown = row is not None and acl.note(acl.authorizer.session_read(row.node))
-    return {"sessions": [row] if is_shown else None, "is_filtered": acl.is_filtered}
+def _allowed(row: s.Session | None, acl: AclFilter) -> s.IndexedSessions:
+    shown = [row] if row is not None and acl.note(acl.authorizer.session_read(row.node)) else None
+    return s.IndexedSessions(sessions=shown, is_filtered=acl.is_filtered)
 
 
 def sessions(context: ServerContext) -> Subsystem:

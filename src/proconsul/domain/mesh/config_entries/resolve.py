@@ -66,26 +66,28 @@ def request_for(service: NodeService) -> ServiceConfigRequest:
     )
 
 
-def resolve(request: ServiceConfigRequest, find: Find) -> dict[str, Any]:
-    """Returns the fields of a `ServiceConfigResponse`. Raises `DomainError` if it would be too large."""
+def resolve(request: ServiceConfigRequest, find: Find) -> ServiceConfigResponse:
+    """Returns the central settings of a proxy. Raises `DomainError` if they would be too large."""
     proxy = find(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL) or c.ProxyConfigEntry()
     service = find(c.SERVICE_DEFAULTS, request.name) or c.ServiceConfigEntry()
     central = service.upstream_config or UpstreamConfiguration()
-    fields, protocol = _overlaid(proxy, service), default_protocol(proxy)
+    settings, protocol = _overlaid(proxy, service), default_protocol(proxy)
     if request.upstream_service_names is not UNSET and not request.upstream_ids:
-        return fields | {
-            "upstream_configs": _named_configs(request, central, protocol, find, fields) or None,
-            "destination": service.destination or UNSET,
-            "meta": service.meta,
-        }
+        named = _named_configs(request, central, protocol, find, settings) or None
+        return replace(
+            settings,
+            upstream_configs=named,
+            destination=service.destination or UNSET,
+            meta=service.meta,
+        )
     upstreams = _upstream_configs(request, central, protocol, find)
     if request.upstream_ids:
         by_id = [UpstreamConfig(ServiceId(name), config) for name, config in upstreams.items()]
-        return {**fields, "upstream_id_configs": by_id or None}
-    return {**fields, "upstream_configs": upstreams or None}
+        return replace(settings, upstream_id_configs=by_id or None)
+    return replace(settings, upstream_configs=upstreams or None)
 
 
-def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[str, Any]:
+def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> ServiceConfigResponse:
     """Returns the settings of all proxies, replaced by the service's own where it has some."""
     config, own = proxy.config, service.proxy_config()
     if protocol := service.protocol or default_protocol(proxy):
@@ -94,21 +96,21 @@ def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[
         config = {
             key: value for key, value in (config or {}).items() if key.lower() not in own
         } | own
-    return {
-        "proxy_config": config,
-        "expose": replace(
+    return ServiceConfigResponse(
+        proxy_config=config,
+        expose=replace(
             proxy.expose,
             checks=proxy.expose.checks or service.expose.checks,
             paths=service.expose.paths or proxy.expose.paths,
         ),
-        "mesh_gateway": service.mesh_gateway if service.mesh_gateway.mode else proxy.mesh_gateway,
-        "access_logs": proxy.access_logs,
-        "mode": service.mode or proxy.mode,
-        "transparent_proxy": _transparent(service.transparent_proxy, proxy.transparent_proxy),
-        "mutual_tls_mode": service.mutual_tls_mode or proxy.mutual_tls_mode,
-        "envoy_extensions": [*(proxy.envoy_extensions or ()), *(service.envoy_extensions or ())]
+        mesh_gateway=service.mesh_gateway if service.mesh_gateway.mode else proxy.mesh_gateway,
+        access_logs=proxy.access_logs,
+        mode=service.mode or proxy.mode,
+        transparent_proxy=_transparent(service.transparent_proxy, proxy.transparent_proxy),
+        mutual_tls_mode=service.mutual_tls_mode or proxy.mutual_tls_mode,
+        envoy_extensions=[*(proxy.envoy_extensions or ()), *(service.envoy_extensions or ())]
         or UNSET,
-    }
+    )
 
 
 def _transparent(
@@ -126,20 +128,20 @@ def _named_configs(
     central: UpstreamConfiguration,
     global_protocol: Any,
     find: Find,
-    fields: dict[str, Any],
+    settings: ServiceConfigResponse,
 ) -> list[NamedUpstreamConfig]:
     """Returns today's form. Agents take the gateway mode of an upstream only from here.
 
     It also has all overrides and the defaults, because transparent proxies do not name their upstreams.
     """
     asked = request.upstream_service_names or ()
-    if not asked and TRANSPARENT not in (request.mode, fields["mode"]):
+    if not asked and TRANSPARENT not in (request.mode, settings.mode):
         return []
     names = [row.service_name.name for row in asked if not row.peer]
     names += (override.name for override in central.overrides or ())
     configs = _upstream_configs(replace(request, upstreams=names), central, global_protocol, find)
     configs |= _upstream_configs(replace(request, upstreams=[c.WILDCARD]), central, None, find)
-    mode = (request.mesh_gateway and request.mesh_gateway.mode) or fields["mesh_gateway"].mode
+    mode = (request.mesh_gateway and request.mesh_gateway.mode) or settings.mesh_gateway.mode
     common = {"mesh_gateway": {"mode": mode}} if mode else {}
     if problem := too_long(
         "MeshGateway in all upstreams", len(mode) * len(names), REPEATED_BYTES_MAX
@@ -223,14 +225,14 @@ def central_upstreams(
 
     `gateway_mode` is that of the merged registration. It counts as the sidecar's own if entries set another.
     """
-    central = resolve(ServiceConfigRequest(name=source), find)["mesh_gateway"].mode
+    central = resolve(ServiceConfigRequest(name=source), find).mesh_gateway.mode
     proxy = ConnectProxyConfig(
         destination_service_name=source,
         upstreams=[Upstream(destination_name=name) for name in names],
         mesh_gateway=MeshGatewayConfig("" if gateway_mode == central else gateway_mode),
     )
     sidecar = NodeService(proxy=proxy)
-    defaults = ServiceConfigResponse(**resolve(request_for(sidecar), find))
+    defaults = resolve(request_for(sidecar), find)
     return merged(sidecar, defaults).proxy.upstreams or []
 
 
