@@ -95,8 +95,10 @@ def _tags_agree(world: World) -> None:
             assert at_ours[name][field] == member[field]
     own = at_theirs[f"{ours.name}.{ours.datacenter.name}"]["Tags"]
     other = at_theirs[f"{theirs.name}.{theirs.datacenter.name}"]["Tags"]
-    assert own.keys() - {"proconsul", "ft_si"} == other.keys()  # who runs what: Consul ignores it
-    individual = {"dc", "id", "build", "proconsul", "ft_si"}
+    assert (
+        own.keys() - {"proconsul", "ft_si", "caps"} == other.keys()
+    )  # who runs what: Consul ignores it
+    individual = {"dc", "id", "build", "proconsul", "ft_si", "caps"}
     assert {k: v for k, v in own.items() if k not in individual} == {
         k: v for k, v in other.items() if k not in individual
     }

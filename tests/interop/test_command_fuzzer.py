@@ -28,12 +28,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.compat.releases import CONSUL_1_16
+from proconsul.compat.rules import RULES_1_16
+from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.later_use import unstorable
-from proconsul.domain.levels import Level
 from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.requirements import requirements
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import _LATER_CAPITALS
@@ -196,13 +198,13 @@ def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes
         request = decode(encoded(sample, with_visible_change(body)), COMMAND_TYPES[sample.command])
         if is_current:
             request = adapt_command(
-                request, has_current_rules=True, level=lambda: Level.CONSUL_1_16
+                request, RULES_1_16, lambda: ServerSet("dc1", [Replica("s2", CONSUL_1_16)])
             )
         data = encode(request)
         check_command(sample.command, data)
     except WireError:
         return []
-    if is_current and unstorable(request, "dc1", Level.CONSUL_1_16):
+    if is_current and not all(CONSUL_1_16.has(needs) for _, needs in requirements(request)):
         return []
     return [bytes((sample.command,)) + data]
 

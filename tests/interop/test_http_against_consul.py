@@ -310,7 +310,10 @@ _VOLATILE = (
     (re.compile(rb'("Port"): 8?[0-9]{4,}'), rb"\1: 1"),
     (re.compile(rb'("(?:port|wan_join_port)"): "[0-9]+"'), rb"\1: 1"),
     (re.compile(rb'("ContentHash"): "[0-9a-f]+"'), rb"\1: 1"),
-    (re.compile(rb'\s*"(proconsul|ft_si)": ?"[0-9.]+",'), b""),  # the tags that Consul 1.8 lacks
+    (
+        re.compile(rb'\s*"(proconsul|ft_si|caps)": ?"[0-9a-f.]+",'),
+        b"",
+    ),  # the tags that Consul 1.8 lacks
     (re.compile(rb'("(?:Vec)"): \[[^]]*\]'), rb"\1: []"),
     (re.compile(rb'("(?:Error|Adjustment|Height)"): [-+.e0-9]+'), rb"\1: 1"),
 )

@@ -13,7 +13,8 @@ from typing import Any
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
-from proconsul.domain.levels import Level
+from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
+from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
@@ -26,6 +27,7 @@ from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationSource
 from proconsul.server.replication.source import Primary
 from proconsul.state.errors import StateError
@@ -60,8 +62,11 @@ class Datacenter:
         self.signer = LeafSigner(self.ca)
         self.refusal: Exception | None = None
 
-    def level(self) -> Level:
-        return Level.CONSUL_1_8 if self.has_consul_servers() else Level.PROCONSUL
+    put_record = ServerContext.put_record
+
+    def raft_servers(self) -> ServerSet:
+        release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
+        return ServerSet(self.datacenter, [Replica("s2", release)])
 
     def has_consul_servers(self) -> bool:
         return False

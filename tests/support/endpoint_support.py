@@ -11,11 +11,12 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.router import Router
+from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
+from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.catalog import types as c
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.rpc import methods
@@ -136,8 +137,11 @@ class ServerInMemory:
     def unix_ns(self) -> int:
         return 1_600_000_000_000_000_000
 
-    def level(self) -> Level:
-        return Level.CONSUL_1_8 if self.has_consul_servers() else Level.PROCONSUL
+    put_record = ServerContext.put_record
+
+    def raft_servers(self) -> ServerSet:
+        release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
+        return ServerSet(self.datacenter, [Replica("s2", release)])
 
     def has_consul_servers(self) -> bool:
         return False

@@ -9,11 +9,13 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.cluster.rate import RateLimiter
-from proconsul.domain.levels import Level
+from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
+from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Method
+from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationStatus, RoundProgress
 from proconsul.server.replication.source import Primary
 from proconsul.state.errors import StateError
@@ -48,8 +50,11 @@ class Secondary:
     def store(self) -> Any:
         return self.fsm.store
 
-    def level(self) -> Level:
-        return Level.CONSUL_1_8 if self.has_consul_servers() else Level.PROCONSUL
+    put_record = ServerContext.put_record
+
+    def raft_servers(self) -> ServerSet:
+        release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
+        return ServerSet(self.datacenter, [Replica("s2", release)])
 
     def has_consul_servers(self) -> bool:
         return self.beside_consul

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
@@ -73,7 +74,7 @@ class LeaderRoute:
         is_replaced = used is not None and used.name != named.name
         if is_replaced:
             self._used = None
-        if named.is_proconsul and await self._responds(named):
+        if named.has(Capability.BATCHED_RPC) and await self._responds(named):
             self._leader = self._used = named
         if used is not None and is_replaced and not await self._responds(used):
             # A follower would also give up its calls to a former leader, long before their deadline.
@@ -84,7 +85,7 @@ class LeaderRoute:
         """Returns the leader that another server names, since a hung leader cannot name its successor."""
         servers = self._router.servers(self._datacenter)
         others = [server for server in servers if server != self._used]
-        if not others or not any(server.is_proconsul for server in servers):
+        if not others or not any(server.has(Capability.BATCHED_RPC) for server in servers):
             return None
         to, address = others[self._failed_checks % len(others)].destination, ""
         body = encode(DCSpecificRequest(datacenter=self._datacenter))

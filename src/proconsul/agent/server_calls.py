@@ -63,8 +63,6 @@ class ServerCalls:
     async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Returns the response of a server. Raises `ProconsulError`."""
         self._admit()
-        if not method.is_read:
-            self._router.check_write(self._datacenter, request)
         response = await self._send(method, request, encode(request), self._clock())
         return await decode_response(method, response)
 
@@ -131,6 +129,8 @@ class ServerCalls:
         while True:
             failure: ProconsulError | None = None
             if server is not None:
+                if not method.is_read:
+                    self._router.check_write(self._datacenter, request, server)
                 try:
                     if finish is not None:
                         return await finish()

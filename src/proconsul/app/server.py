@@ -42,6 +42,7 @@ from proconsul.server.acl.source import resolver, store_source
 from proconsul.server.bootstrap import Bootstrapper, bootstrap_alone
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
+from proconsul.server.downgrade import snapshot_at_first_use, snapshot_before_stop
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.leader import LeaderRoutines, ServerLeadership
 from proconsul.server.network import ServerNetwork
@@ -51,6 +52,7 @@ from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
 from proconsul.server.readiness import Readiness
+from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
@@ -108,6 +110,13 @@ class Server:
         self._recovery: Callable[[], None] | None = None
         self.raft = self._raft_node(fsm, on_failure)
         self.readiness = Readiness(self.raft, self._became_whole)
+        replicas = ReplicaTracker(
+            identity,
+            self.raft,
+            self.store,
+            self.router,
+            lambda peers: self.network.gossip.servers_for(peers),  # noqa: PLW0108 - it is made below
+        )
         self.context = ServerContext(
             config,
             metrics,
@@ -117,7 +126,7 @@ class Server:
             self._scope,
             self.call,
             self.call_datacenter,
-            lambda peers: self.network.gossip.servers_for(peers),  # noqa: PLW0108 - it is made below
+            replicas,
             WriteFence,
         )
         self.federation: Federation | None = None
@@ -272,6 +281,7 @@ class Server:
         if takeover is not None:
             _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())
+        _ = self._scope.supervise("guards", partial(snapshot_at_first_use, self.store, self.raft))
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
             "removal", partial(keep_out, self.context, self.network, self.port, self.federation)
@@ -319,6 +329,7 @@ class Server:
         await self._scope.aclose()
         await self.port.aclose()
         await self.network.aclose()
+        await snapshot_before_stop(self.store, self.raft)
         await self.raft.aclose()
         await self._protocols.stop()
 
@@ -327,6 +338,7 @@ class Server:
     def _leadership_changed(self, is_leader: bool) -> None:
         self.metrics.gauge("consul.server.isLeader", int(is_leader))
         self.metrics.forget_gauges(_LEADER_GAUGES)
+        self.context.replicas.forget_reports()
         if self.federation is not None:
             self.federation.locator.set_leader(is_leader)
         self.leadership.changed(is_leader)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.cluster.versions import serves_views
+from proconsul.compat.capabilities import Capability
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
 from proconsul.federation.primary.following import replication
@@ -62,7 +62,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         streaming(
             context,
             server.publisher,
-            lambda datacenter: all(map(serves_views, network.router.servers(datacenter))),
+            lambda datacenter: network.router.server_set(datacenter).has(Capability.VIEWS),
             server.routes,
         ),
         prepared_queries(context, server.acl, datacenters),

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.cluster.versions import common_level
+from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
-from proconsul.domain.later_use import is_portable, unstorable
+from proconsul.domain.requirements import requirements
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
@@ -143,11 +143,20 @@ class Router:
         lists[server.datacenter].add(server)
         self.changes += 1
 
-    def check_write(self, datacenter: str, request: object) -> None:
-        """Raises `DomainError` if a server there would drop a part of a write that it forwards or commits."""
-        if not is_portable(request) and (
-            problem := unstorable(request, datacenter, common_level(self.servers(datacenter)))
-        ):
+    def server_set(self, datacenter: str) -> ServerSet:
+        """Returns the capabilities of the servers that gossip knows there, in Raft or not."""
+        return ServerSet(datacenter, [server.replica for server in self.servers(datacenter)])
+
+    def check_write(self, datacenter: str, request: object, via: ServerMeta | None = None) -> None:
+        """Raises `DomainError` if a server there would drop a part of a write that it forwards or commits.
+
+        If the next hop `via` announces all that the write needs, it makes the remaining checks itself.
+        """
+        if not (found := requirements(request)):
+            return
+        if via and via.announced and all(via.has(needs) for _, needs in found):
+            return
+        if problem := self.server_set(datacenter).unstorable(found):
             raise DomainError(problem)
 
     def remove_server(self, area: str, server: ServerMeta) -> None:

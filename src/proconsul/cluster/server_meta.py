@@ -7,6 +7,9 @@ from collections.abc import Callable, Mapping
 
 from msgspec import Struct
 
+from proconsul.compat.capabilities import TAG, Capability
+from proconsul.compat.releases import Release, consul_release, proconsul_release
+from proconsul.compat.servers import Replica
 from proconsul.rpc.dialer import Destination
 from proconsul.util.address import parse_host_port
 
@@ -40,6 +43,24 @@ class ServerMeta(Struct, frozen=True):
     use_tls: bool = False
     is_proconsul: bool = False
     is_enterprise: bool = False
+    announced: Capability | None = None
+    """None for Consul, and for builds of ours from before capabilities."""
+
+    @property
+    def release(self) -> Release:
+        """The announced capabilities, or else those of the server's version."""
+        return (
+            proconsul_release(self.announced) if self.is_proconsul else consul_release(self.build)
+        )
+
+    @property
+    def replica(self) -> Replica:
+        """The server as a member of a `ServerSet`."""
+        return Replica(self.node, self.release)
+
+    def has(self, needed: Capability) -> bool:
+        """Returns True if the server has all these capabilities."""
+        return self.release.has(needed)
 
     @property
     def destination(self) -> Destination:
@@ -76,4 +97,5 @@ def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta
         use_tls="use_tls" in tags,
         is_proconsul="proconsul" in tags,
         is_enterprise="+ent" in tags["build"] or "ft_ns" in tags,  # the flag for namespaces
+        announced=Capability.from_tag(tags.get(TAG, "")) if "proconsul" in tags else None,
     )

@@ -4,6 +4,9 @@ A field is declared once, for example `region: Annotated[str, Tag.OMIT_EMPTY] = 
 (`domain.base`), JSON (`domain.codec.json_view`, `domain.golang`) and configuration files (`config.schema`),
 its filter selector and its comparison all follow from that. Without tags, it takes part in all of them.
 
+A stored field that some release lacks also names a `Capability`, as in `Annotated[str, Capability.X]`.
+A leader refuses to set it while a server lacks that capability (ADR 35).
+
 Names carry meaning too. `x_ns` is a duration. `raw_value` and `raw_hash` are bytes, and any other `raw_x` is
 a time. `create_index` and `modify_index` are never compared, filtered or configured.
 """
@@ -17,6 +20,9 @@ from operator import or_
 from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, cast, get_args, get_origin
 
 import msgspec
+
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import CONSUL_1_8
 
 T = TypeVar("T")
 S = TypeVar("S", bound=msgspec.Struct)
@@ -53,20 +59,13 @@ class Tag(Flag):
     """`/v1/txn` ignores the client's value."""
     SIDECAR_INHERITS = auto()
     """A sidecar without a value of its own takes that of its service."""
-    AFTER_CONSUL_1_8 = auto()
-    """Consul 1.8 lacks the field. Files in the data directory omit its default value, and a leader refuses
-    other values while such a server is in Raft (`domain.later_use`)."""
-    AFTER_CONSUL_1_16 = auto()
-    """Consul 1.16 lacks the field too, so a leader refuses it beside any server of Consul."""
-    REMOVED_BY_CONSUL_1_16 = auto()
-    """Consul 1.8 has the field, but later versions drop it."""
     KEPT = auto()
     """We store and return the values that Consul's agents write. Our API and files cannot set the field."""
 
 
-Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8]
+Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16]
 """An optional field that Consul 1.8 lacks. With the default `UNSET`, msgpack omits it too."""
-Kept: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT | Tag.AFTER_CONSUL_1_8]
+Kept: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT, Capability.SCHEMA_1_16]
 """A later field of a feature that we lack. Its default is `UNSET`."""
 
 
@@ -95,6 +94,12 @@ class Field(NamedTuple):
     to_json: Callable[[Any], Any] | None
     alias: str
     annotation: Any
+    needs: Capability
+
+    @property
+    def is_later(self) -> bool:
+        """True if Consul 1.8 lacks the field. Files in the data directory then omit its default value."""
+        return not CONSUL_1_8.has(self.needs)
 
     @property
     def config_name(self) -> str:
@@ -127,8 +132,11 @@ def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
         type_ = Annotated[(type_, *constraints)]
     to_json = next((extra.convert for extra in extras if isinstance(extra, ToJson)), None)
     alias = next((extra.name for extra in extras if isinstance(extra, Alias)), "")
+    needs = reduce(
+        or_, (extra for extra in extras if isinstance(extra, Capability)), Capability.NONE
+    )
     return Field(
-        field.name, field.encode_name, type_, field.default, tags, to_json, alias, field.type
+        field.name, field.encode_name, type_, field.default, tags, to_json, alias, field.type, needs
     )
 
 

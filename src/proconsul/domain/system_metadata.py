@@ -1,7 +1,8 @@
-"""Records of proconsul's own subsystems, such as invitations, in Consul's table of system metadata.
+"""The typed records of proconsul's own subsystems, such as invitations, and Consul's system metadata.
 
-The table maps strings to strings (`structs.SystemMetadataEntry`). It is local to a datacenter, and no API
-shows it. Consul has had it since 1.9 and restores keys that it does not know.
+That table maps strings to strings (`structs.SystemMetadataEntry`). It is local to a datacenter, and no API
+shows it. Consul has had it since 1.9 and restores keys that it does not know. Records are rows of it, except
+for the portable ones (`state.records`).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from proconsul.domain.errors import DomainError
 
 T = TypeVar("T")
 
-KEY_PREFIX = "proconsul/"
+KEY_PREFIX, PORTABLE_PREFIX = "proconsul/", "proconsul:"
 SERVER_TOKEN = "server-management-token"
 """The key of the secret with which Consul's servers call each other. It allows everything."""
 UPSERT, DELETE = "upsert", "delete"
@@ -45,9 +46,13 @@ class Record(Generic[T]):
 
     name: str
     type: type[T]
+    is_portable: bool = False
+    """True for a single record that is also needed beside servers of Consul, even of 1.8."""
 
     def key(self, record_id: str = "") -> str:
         """Returns the key of the row."""
+        if self.is_portable:
+            return PORTABLE_PREFIX + self.name
         return f"{KEY_PREFIX}{self.name}:{record_id}"
 
     def encode(self, value: T | None) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
@@ -96,7 +97,7 @@ async def _ensure_policy(context: ServerContext, kind: str) -> t.ACLLink:
 async def create_initial_tokens(context: ServerContext) -> None:
     """Creates `acl.initial_tokens` for this server. It happens once, so that they can be revoked."""
     identity, secrets = context.config.identity, context.config.acl.initial_tokens
-    if not secrets or not identity.is_primary or context.has_consul_servers():
+    if not secrets or not identity.is_primary or not context.raft_servers().has(Capability.RECORDS):
         return
     if context.store.metadata.get(INITIAL_TOKENS_CREATED).value:
         return

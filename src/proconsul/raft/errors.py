@@ -6,6 +6,7 @@ They are in a module of their own, because clients recognise their messages, but
 from __future__ import annotations
 
 from proconsul.raft.core.types import RaftError
+from proconsul.util.errors import NewerDataError
 
 
 class Halted(RaftError):
@@ -29,6 +30,9 @@ class EntryNotApplied(RaftError):
     """The state machine failed on a committed entry, and will fail again after every restart."""
 
     def __init__(self, index: int, cause: Exception) -> None:
+        if isinstance(cause, NewerDataError):  # skipping it would split the replicas
+            super().__init__(f"log entry {index} cannot be applied: {cause}")
+            return
         super().__init__(
             f"log entry {index} cannot be applied ({cause}). To see the entry and replace it with a "
             f"no-op, run `proconsul operator raft skip-entry -data-dir=DIR -index={index}` while this "

@@ -9,17 +9,18 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from proconsul.cluster.rate import Signal
-from proconsul.cluster.versions import level_of
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.servers import Requirement, ServerSet
 from proconsul.domain.errors import DomainError
-from proconsul.domain.later_use import is_portable, unstorable
-from proconsul.domain.levels import Level
 from proconsul.domain.log.commands import adapt_command, check_command
+from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.domain.requirements import guarded_requirements
 from proconsul.domain.system_metadata import (
     DELETE,
     UPSERT,
@@ -37,20 +38,19 @@ from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, r
 from proconsul.server.replication.source import Primary
 from proconsul.server.roles import RoleTracker
 from proconsul.server.writers import Writers
+from proconsul.state import records
 from proconsul.state.errors import StateError
-from proconsul.state.portability import oldest_reader
 from proconsul.util.errors import WireError
 
 if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
-    from proconsul.cluster.server_meta import ServerMeta
     from proconsul.raft.node import RaftNode
     from proconsul.runtime.scope import TaskScope
     from proconsul.server.config import ServerConfig
     from proconsul.server.readiness import Readiness
+    from proconsul.server.replicas import ReplicaTracker
     from proconsul.state.store import Store
     from proconsul.telemetry.metrics import Metrics
-    from proconsul.wire.raft import RaftPeer
 
 T = TypeVar("T")
 
@@ -99,7 +99,7 @@ class ServerContext:
         scope: TaskScope,
         call: RpcCaller,
         call_datacenter: CallDatacenter,
-        servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
+        replicas: ReplicaTracker,
         fence: Callable[[ServerContext], Fence],
     ) -> None:
         self.config, self.metrics = config, metrics
@@ -122,14 +122,12 @@ class ServerContext:
         self.spawn = scope.spawn
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
         self._raft, self._readiness, self._scope = raft, readiness, scope
-        self._servers_for = servers_for
+        self.replicas = replicas
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
         self._freed = FreedAddresses(store, lambda data: raft.apply(data, self._clock() + APPLY_S))
         self.audit: RpcAudit | None = None
-        self.joining_level = Level.PROCONSUL
-        """The level of a server that is just being added to Raft."""
 
     @property
     def is_leader(self) -> bool:
@@ -145,30 +143,15 @@ class ServerContext:
         """Limits the large writes in flight. A value is copied about ten times on its way into the state."""
         return self._large_writes.slot() if size > LARGE_WRITE_BYTES else nullcontext()
 
-    def level(self) -> Level:
-        """Returns the data model that every server in Raft understands, with or without a vote.
-
-        A server that gossip does not know counts as the oldest version that could read the state.
-        """
-        peers = self._raft.configuration()[0].servers
-        known = {server.id: level_of(server) for server in self._servers_for(peers)}
-        levels = [known.get(peer.id) or oldest_reader(self.store.tables) for peer in peers]
-        return min([self.joining_level, *levels])
-
-    def has_consul_servers(self) -> bool:
-        """Returns True if Raft has, or may have, a server of real Consul of any version."""
-        return self.level() < Level.PROCONSUL
+    def raft_servers(self) -> ServerSet:
+        """Returns the capabilities of all servers in Raft, including failed ones and those without a vote."""
+        return self.replicas.current()
 
     async def set_metadata(self, key: str, value: str) -> None:
         """Writes a row of the system metadata. An empty value deletes it.
 
-        Raises Raft's errors, and `DomainError` while a server of Consul 1.8 is in Raft.
+        Raises Raft's errors, and `StateError` while a server of Consul 1.8 is in Raft.
         """
-        if self.level() < Level.CONSUL_1_9:
-            raise DomainError(
-                f"{self.datacenter} has a server of Consul 1.8, which cannot store {key}: "
-                "replace it with proconsul, or remove it from Raft"
-            )
         request = SystemMetadataRequest(
             op=UPSERT if value else DELETE, entry=SystemMetadataEntry(key, value)
         )
@@ -207,8 +190,7 @@ class ServerContext:
     ) -> T | None:
         """Replaces a record atomically by `change(record)`, and returns the result. None deletes it.
 
-        Only the leader can do this. Raises Raft's errors, those of `change`, and `DomainError` for the first
-        record beside a server of Consul, which would keep it but not act on it.
+        Only the leader can do this. Raises the errors of `change` and of `put_record`.
         """
         key = record.key(record_id)
         await self.settled(
@@ -216,16 +198,26 @@ class ServerContext:
         )
         stored = self.store.metadata.row(key).value
         result = change(record.decode(stored) if stored else None)
-        if (value := record.encode(result)) == stored:
-            return result
-        if self.has_consul_servers() and not self.store.metadata.has_records():
-            raise DomainError(
-                f"{self.datacenter} has a server of Consul, which cannot store the record "
-                f"{record.name}: replace it with proconsul, or remove it from Raft. "
-                "A server that gossip does not know counts as Consul"
-            )
-        await self.set_metadata(key, value)
+        if record.encode(result) != stored:
+            await self.put_record(record, result, record_id)
         return result
+
+    async def put_record(self, record: Record[T], value: T | None, record_id: str = "") -> None:
+        """Writes a record, whatever its present value is. None deletes it.
+
+        Raises Raft's errors, and `DomainError` if a server lacks one of its fields. The first record that is
+        not portable is also refused beside a server of Consul, which would keep it but not act on it.
+        """
+        found = guarded_requirements(value)
+        if not (record.is_portable or self.store.metadata.has_records()):
+            found.append(Requirement(f"the record {record.name}", Capability.RECORDS))
+        if problem := self.raft_servers().unstorable(found):
+            raise DomainError(problem)
+        key, encoded = record.key(record_id), record.encode(value)
+        if record.is_portable:
+            await self.apply(MessageType.CONNECT_CA, records.command(key, encoded))
+        else:
+            await self.set_metadata(key, encoded)
 
     async def barrier(self) -> None:
         """Returns once all earlier entries of the log are applied. Raises Raft's errors."""
@@ -236,13 +228,8 @@ class ServerContext:
 
         With `may_ignore`, servers that do not know this type of command skip it.
         """
-        if not is_portable(request) and (
-            problem := unstorable(request, self.datacenter, self.level())
-        ):
-            raise StateError(problem)
-        request = adapt_command(
-            request, has_current_rules=self.store.tables.has_current_rules, level=self.level
-        )
+        needs = self.replicas.check_command(type_, request)
+        request = adapt_command(request, self.store.tables.rules, self.raft_servers)
         data = encode_command(type_, request)
         if may_ignore:
             data = bytes((type_ | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]
@@ -255,9 +242,11 @@ class ServerContext:
             check_command(type_, data[1:])
         except WireError as error:
             raise StateError(f"invalid request, nothing was written: {error}") from error
+        if needs:
+            data = encode_guard(needs, data)
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None
-        if type_ in ADDRESS_COMMANDS and self.store.tables.has_current_rules:
+        if type_ in ADDRESS_COMMANDS and self.store.tables.rules.allocates_virtual_ips:
             write = self._freed.propose(type_, request, data)
         else:
             write = self._raft.apply(data, self._clock() + APPLY_S)

@@ -130,6 +130,8 @@ def rows_of(
         return frozenset(_transacted(request, store, authorizing=authorizing))
     if type_ is MessageType.SYSTEM_METADATA and request.entry is not None:
         return frozenset((("metadata", request.entry.key),))
+    if type_ is MessageType.CONNECT_CA and request.provider_state is not None:
+        return frozenset((("metadata", request.provider_state.id),))  # it may be a portable record
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
         return frozenset((("query", uuid_key(request.query.id)),))
     if type_ is MessageType.INTENTION and request.intention is not None:

@@ -6,6 +6,8 @@ from collections.abc import Callable
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.requirements import requirements
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.limits import RequestLimits
@@ -32,7 +34,6 @@ class ServerRoutes:
         self._context, self._raft, self._readiness = context, raft, readiness
         self._router, self._gossip = network.router, network.gossip
         self.send = network.connections.rpc
-        self.check_write = network.router.check_write
         self.is_leaving = False
         self.outages = Outages(
             scope, self.servers, network.connections.is_responsive, self._answers_again
@@ -79,6 +80,17 @@ class ServerRoutes:
         datacenter = self._context.datacenter
         known = self._router.server_at(datacenter, address)
         return Destination(datacenter, known.node if known else "", address)
+
+    def check_write(self, datacenter: str, request: object) -> None:
+        """Raises `DomainError` if the leader, or a server of another datacenter, would drop a part."""
+        if datacenter != self._context.datacenter:
+            self._router.check_write(datacenter, request)
+        elif requirements(request):
+            leader = self.leader()
+            via = self._router.server_at(datacenter, leader.address) if leader else None
+            if via is None:  # Raft can know the leader before gossip knows its capabilities
+                raise NoLeaderError
+            self._router.check_write(datacenter, request, via)
 
     def servers(self, datacenter: str) -> list[Destination]:
         return [server.destination for server in self._router.servers(datacenter)]

@@ -60,7 +60,11 @@ def _set_token(
     if options.from_replication and token.local:
         raise StateError("Cannot replicate local tokens")
     original = TOKENS.rows(tx.t).get(token.secret_id)
-    if tx.t.has_current_rules and not legacy and (original is None or original.accessor_id):
+    if (
+        tx.t.rules.finds_tokens_by_accessor
+        and not legacy
+        and (original is None or original.accessor_id)
+    ):
         original = TOKENS.named(tx.t, uuid_key(token.accessor_id))
     if options.cas and token.modify_index != (original.modify_index if original else 0):
         return
@@ -187,7 +191,7 @@ def _set_policies(tx: Transaction, body: bytes) -> None:
 
 
 def _builtin_rules(tx: Transaction) -> dict[str, str]:
-    return builtin.CURRENT_RULES if tx.t.has_current_rules else builtin.RULES_1_8
+    return builtin.CURRENT_RULES if tx.t.rules.has_read_only_policy else builtin.RULES_1_8
 
 
 def _delete_policies(tx: Transaction, body: bytes) -> None:

@@ -11,6 +11,7 @@ from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
+from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -61,7 +62,9 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
         case c.UPSERT_CAS if entry.modify_index != (existing.modify_index if existing else 0):
             return False
         case c.UPSERT | c.UPSERT_CAS:
-            checked = as_consul_checks(entry, struct) if tx.t.has_current_rules else None
+            checked = (
+                as_consul_checks(entry, struct) if tx.t.rules.validates_mesh_settings else None
+            )
             _write(tx, existing, entry, unknown, checked)
             return True
         case _:
@@ -82,10 +85,10 @@ def _write(
     config_graph.check(tx.t, entry.KIND, entry.name, checked or entry)
     intention_graph.check(tx.t, entry.KIND, entry.name, checked or entry)
     protocol = default_protocol(entry) if isinstance(entry, c.ProxyConfigEntry) else None
-    if tx.t.has_current_rules and isinstance(protocol, list | dict):
+    if tx.t.rules.validates_mesh_settings and isinstance(protocol, list | dict):
         raise StateError("the protocol in Config must be a string")
     require_key(entry.name, "config entry")
-    if tx.t.has_current_rules and virtual_ips.holds_address(entry):
+    if tx.t.rules.allocates_virtual_ips and virtual_ips.holds_address(entry):
         virtual_ips.allocate(tx, entry.name)
     has_tags = entry.KIND == c.TERMINATING_GATEWAY and tx.t.has_flag(ENABLED_FOR_GATEWAYS)
     if has_tags and gateways.changes_links(tx.t, existing, entry):
@@ -157,13 +160,18 @@ def restore(tx: Transaction, body: memoryview) -> None:
     _insert(tx, entry, unknown)
 
 
-def dump(tables: Tables) -> Iterator[tuple[MessageType, bytes]]:
-    """Returns the records of all entries as they are now. Each is encoded when it is needed."""
+def dump(
+    tables: Tables, visit: Callable[[GoStruct], GoStruct]
+) -> Iterator[tuple[MessageType, bytes]]:
+    """Returns the records of all entries as they are now. Each passes `visit` when it is encoded."""
     rows = [
         (entry, tables.unknown.get((_RECORD, key)))
         for key, entry in sorted(tables.config_entries.items())
     ]
-    return ((_RECORD, snapshot_record(row[0].KIND, encode_whole(*row))) for row in rows)
+    return (
+        (_RECORD, snapshot_record(entry.KIND, encode_whole(visit(entry), unknown)))
+        for entry, unknown in rows
+    )
 
 
 class ConfigEntryQueries:

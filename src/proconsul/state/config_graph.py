@@ -32,7 +32,11 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
         kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL
     ):
         return
-    if tables.has_current_rules and proposed and (problem := permissive_problem(tables, proposed)):
+    if (
+        tables.rules.validates_mesh_settings
+        and proposed
+        and (problem := permissive_problem(tables, proposed))
+    ):
         raise StateError(problem)
     _check_other_gateway(tables, kind, name)
     if kind == c.INGRESS_GATEWAY and proposed is None:

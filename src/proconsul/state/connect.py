@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca import types as domain
 from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARequest, CARoot
+from proconsul.state import records
 from proconsul.state.errors import MISSING_CA_ROOT_ID, StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import (
@@ -43,7 +44,9 @@ def apply(tx: Transaction, request: CARequest) -> bool | int | None:
             return True
         case domain.CA_SET_ROOTS_AND_CONFIG:
             has_roots = set_roots(tx, request.index, request.roots or [])
-            if tx.t.has_current_rules:  # Consul 1.16 goes on even if the roots were stale
+            if (
+                tx.t.rules.indexes_all_ca_changes
+            ):  # Consul 1.16 goes on even if the roots were stale
                 return check_and_set_config(tx, config.modify_index, config, tx.index) and has_roots
             if not has_roots:
                 return False
@@ -137,21 +140,31 @@ def insert_root(tx: Transaction, row: CARoot) -> None:
 
 def set_provider_state(tx: Transaction, state: CAConsulProviderState) -> None:
     require_key(state.id, "built-in CA state")
-    existing = tx.t.ca_provider_states.get(state.id)
+    existing = tx.t.ca_provider_states.get(state.id) or tx.t.portable_records.get(state.id)
     row = replace(
         state,
         create_index=existing.create_index if existing else tx.index,
         modify_index=tx.index,
     )
-    tx.put(tx.t.ca_provider_states, row.id, row)
+    insert_provider_state(tx, row)
     tx.bump(CA_PROVIDER)
+
+
+def insert_provider_state(tx: Transaction, row: CAConsulProviderState) -> None:
+    """Stores a provider's state, or the record that arrives in its form. The caller sets the index."""
+    if not records.insert(tx, row):
+        tx.put(tx.t.ca_provider_states, row.id, row)
 
 
 def delete_provider_state(tx: Transaction, state_id: str) -> None:
     if state_id in tx.t.ca_provider_states:
         tx.remove(tx.t.ca_provider_states, state_id)
-        if tx.t.has_current_rules:
-            tx.bump(CA_PROVIDER)
+    elif state_id in tx.t.portable_records:
+        tx.remove(tx.t.portable_records, state_id)
+    else:
+        return
+    if tx.t.rules.indexes_all_ca_changes:
+        tx.bump(CA_PROVIDER)
 
 
 def increment_serial(tx: Transaction) -> int:

@@ -28,7 +28,7 @@ def batch_update(tx: Transaction, updates: list[NodeCoordinate]) -> None:
     for update in updates:
         if go_lower(update.node) in tx.t.nodes:
             insert(tx, update)
-    if COORDINATES in tx.touched or not tx.t.has_current_rules:
+    if COORDINATES in tx.touched or not tx.t.rules.skips_unchanged_rows:
         tx.bump(COORDINATES)
 
 

@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from proconsul.domain.base import decode
+from proconsul.compat.rules import RULES_1_8
+from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.catalog.types import DeregisterRequest
 from proconsul.domain.federation import states as federation_domain
 from proconsul.domain.federation.states import FederationState, FederationStateRequest
@@ -21,6 +22,7 @@ from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.txn import TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
 from proconsul.domain.log.commands import COMMAND_TYPES
+from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, explain_type
 from proconsul.domain.mesh.ca.types import CA_LEAF_INCREMENT_INDEX, CALeafRequest
 from proconsul.domain.system_metadata import SystemMetadataRequest
@@ -48,6 +50,7 @@ from proconsul.state.catalog import checks, nodes, services
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.store import Store, set_autopilot
+from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack_depth import cut_deep_values
@@ -77,7 +80,7 @@ class Fsm:
         """Applies one committed entry and returns its result, a `StateError` if it was refused.
 
         `extensions` and `term` are the log entry's, for commands that a peer sent in chunks; all
-        chunks but the last return None. Raises `FsmError` if the entry cannot be applied.
+        chunks but the last return None. Raises `FsmError` or `NewerDataError` if it cannot be applied.
         """
         if extensions and not extensions.startswith(_CHECKPOINT):
             whole = self._chunker.add(data, extensions, term)
@@ -95,13 +98,14 @@ class Fsm:
             # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
             body = data[1:] if number in _VERBATIM else cut_deep_values(data[1:])
             request = decode(body, _REQUESTS[number]) if number in _REQUESTS else body
-            return self._written.write(index, lambda tx: command(tx, request))
+            result = self._written.write(index, lambda tx: command(tx, request))
         except StateError as error:
             return error
         except _TxnFailedError as failed:
             return failed.outcome
         except WireError as error:
             raise FsmError(f"command of type {number}: {error}") from error
+        return self.apply(index, result) if command is _open_guard else result
 
     def snapshot(self) -> Iterator[bytes]:
         """The current state in chunks, encoded while iterated; later writes do not show."""
@@ -135,6 +139,15 @@ class Fsm:
             self._written.replace_all(tables)
 
         return replace
+
+
+def _open_guard(tx: Transaction, body: bytes) -> bytes:
+    """Returns the enclosed command. Raises `NewerDataError`."""
+    guard = decode(body, Guard)
+    tx.t.needed |= guard.check()
+    tx.bump(GUARDED_COMMANDS)
+    tx.touch(GUARDED_COMMANDS)
+    return bytes_of(guard.command)
 
 
 def _deregister(tx: Transaction, request: DeregisterRequest) -> None:
@@ -203,9 +216,9 @@ def _ca_leaf(tx: Transaction, request: CALeafRequest) -> int:
 
 
 def _system_metadata(tx: Transaction, request: SystemMetadataRequest) -> object:
-    had_current_rules = tx.t.has_current_rules
+    rules = tx.t.rules
     result = system_metadata.apply(tx, request)
-    if tx.t.has_current_rules and not had_current_rules:
+    if rules is RULES_1_8 and tx.t.rules is not rules:
         connect.adopt_current_rules(tx)
         gateways.mark_destinations(tx)
     return result
@@ -254,6 +267,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.SYSTEM_METADATA: _system_metadata,
     MessageType.RECORD: system_metadata.compare_and_set,
     MessageType.UPDATE_VIRTUAL_IP: virtual_ips.assign_manual,
+    MessageType.GUARD: _open_guard,
     **acl.COMMANDS,
     **peerings.COMMANDS,
     MessageType.RESOURCE_OPERATION: kept.apply_resource,

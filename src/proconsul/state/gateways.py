@@ -50,13 +50,13 @@ def entry_written(
         _wake_links(tx, go_lower(entry.name), *_KINDS)
     if _destination(entry):
         _destination_written(tx, entry.name, index)
-    elif _destination(existing) and not t.has_current_rules:
+    elif _destination(existing) and not t.rules.links_gateways_by_kind:
         _destination_vanished(tx, entry.name)
     if not changes_links(t, existing, entry):
         return
     _drop(tx, entry.name)
     rows, gateway = services_behind(entry), go_lower(entry.name)
-    if t.has_current_rules and entry.KIND == TERMINATING_GATEWAY:
+    if t.rules.links_gateways_by_kind and entry.KIND == TERMINATING_GATEWAY:
         rows = [replace(row, service_kind=_service_kind(t, row.service.name)) for row in rows]
     has_wildcard = any(row.service.name == WILDCARD for row in rows)
     matches = _wildcard_matches(tx, entry.KIND) if has_wildcard else []
@@ -74,16 +74,20 @@ def changes_links(t: Tables, existing: ConfigEntry | None, entry: ConfigEntry) -
     links = attrgetter("listeners" if entry.KIND == INGRESS_GATEWAY else "services")
     return entry.KIND in _KINDS and (
         existing is None
-        or not deep_equal(links(existing), links(entry), is_exact=t.has_current_rules)
+        or not deep_equal(links(existing), links(entry), is_exact=t.rules.tells_nil_from_empty)
     )
 
 
 def _wildcard_matches(tx: Transaction, gateway_kind: str) -> list[tuple[str, str]]:
     """Returns the names that a wildcard stands for, each with its `service_kind` if Consul sets that."""
     t, names = tx.t, sorted(_typical_names(tx))
-    if t.has_current_rules:
+    if t.rules.links_gateways_by_kind:
         names = [name for name in names if gateway_kind in _gateway_kinds_for(t, name)]
-    external = destinations(t) if t.has_current_rules or gateway_kind == TERMINATING_GATEWAY else {}
+    external = (
+        destinations(t)
+        if t.rules.links_gateways_by_kind or gateway_kind == TERMINATING_GATEWAY
+        else {}
+    )
     return [*((name, "") for name in names), *((name, _DESTINATION) for name in external)]
 
 
@@ -158,7 +162,7 @@ def service_written(tx: Transaction, service: NodeService) -> None:
     if not t.gateway_names:
         return
     is_typical = is_local and not service.kind and name != CONSUL_SERVICE
-    if not t.has_current_rules:
+    if not t.rules.links_gateways_by_kind:
         # As in Consul, this replaces what the gateway's entry says about the service by name.
         for key in sorted(t.gateway_names.get(WILDCARD, ())) if is_typical else ():
             _put(tx, _from_wildcard(t.gateway_services[key], name, UNSET), tx.index)
@@ -194,7 +198,7 @@ def _set_service_kind(tx: Transaction, name: str, kind: str | UnsetType, index: 
 def service_deleted(tx: Transaction, service: NodeService) -> None:
     """Must be called after an instance was deleted. Wildcards may no longer lead to its service."""
     t, name = tx.t, service.service
-    if t.has_current_rules:
+    if t.rules.links_gateways_by_kind:
         is_in_mesh = service.kind == CONNECT_PROXY or service.connect.native
         if is_in_mesh and connect_target(service) not in t.connect_names:
             _prune(tx, mesh_name(service), is_destination=_is_destination(t, mesh_name(service)))
@@ -236,7 +240,7 @@ def _destination(entry: ConfigEntry | None) -> DestinationConfig | None:
 
 
 def _destination_written(tx: Transaction, name: str, index: int) -> None:
-    if tx.t.has_current_rules:
+    if tx.t.rules.links_gateways_by_kind:
         kind = _service_kind(tx.t, name) or _DESTINATION
         _link_wildcards(tx, name, kind, index, TERMINATING_GATEWAY if kind == _DESTINATION else "")
         _set_service_kind(tx, name, kind, index)
@@ -256,7 +260,7 @@ def mark_destinations(tx: Transaction) -> None:
 
 def _destination_vanished(tx: Transaction, name: str) -> None:
     has_instances = go_lower(name) in tx.t.service_names
-    if tx.t.has_current_rules:
+    if tx.t.rules.links_gateways_by_kind:
         kind = _SERVICE if has_instances else UNSET
         _link_wildcards(tx, name, kind, tx.index)
         _prune(tx, name, is_destination=False)

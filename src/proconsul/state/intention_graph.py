@@ -30,7 +30,7 @@ _UNRELATED = (
 
 def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` if the entry of any kind (None: its deletion) must be refused."""
-    if not (tables.intentions_migrated or tables.has_current_rules):
+    if not (tables.intentions_migrated or tables.rules.validates_mesh_settings):
         return
 
     def lookup(wanted: str, of: str) -> c.ConfigEntry | None:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from msgspec import Raw
 
+from proconsul.compat.releases import CONSUL_1_16
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import encode_whole
@@ -133,12 +134,16 @@ def _hidden(record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
 
 
 def hide_own_kind(record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
-    """Wraps the record of a `service-failover` entry, at which Consul's leader would panic in a restore."""
+    """Wraps the record of an entry of our own kinds, at which Consul's leader would panic in a restore."""
     type_, body = record
-    if open_request(body)[1] != c.SERVICE_FAILOVER:
+    if CONSUL_1_16.has(c.ENTRY_TYPES[kind := open_request(body)[1]].NEEDS):
         return record
-    carrier = _Carrier("dropped-kind", c.SERVICE_FAILOVER, raw_bytes(bytes((type_,)) + body))
-    return MessageType.SYSTEM_METADATA, encode(carrier)
+    return hide_from_consul("dropped-kind", kind, bytes((type_,)) + body)
+
+
+def hide_from_consul(key: str, value: str, record: bytes) -> tuple[MessageType, bytes]:
+    """Wraps a record with its type byte. Consul restores a row of system metadata in its place."""
+    return MessageType.SYSTEM_METADATA, encode(_Carrier(key, value, raw_bytes(record)))
 
 
 def original_record(record: bytes) -> bytes:

@@ -37,9 +37,9 @@ def require_key(key: str, noun: str) -> None:
 
 def same_node_name(t: Tables, one: str, other: str) -> bool:
     """Compares the names of nodes. Consul 1.8 takes another case of letters for a change, 1.16 does not."""
-    return one == other or (t.has_current_rules and equal_fold(one, other))
+    return one == other or (t.rules.folds_node_names and equal_fold(one, other))
 
 
 def session_key(t: Tables, session_id: str) -> str:
     """Returns the key by which a command finds a session. Consul 1.16 minds the positions of hyphens."""
-    return session_id.lower() if t.has_current_rules else uuid_key(session_id)
+    return session_id.lower() if t.rules.validates_keys_on_lookup else uuid_key(session_id)

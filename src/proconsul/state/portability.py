@@ -1,4 +1,4 @@
-"""Compares a state with what Consul can store, and with what has an effect here (ADR 25).
+"""Compares a state with what other releases can store, and with what has an effect here (ADR 25).
 
 All functions only read. Those that return `Steps` visit every instance and check.
 """
@@ -7,28 +7,40 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any, NamedTuple
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import (
+    CONSUL_1_8,
+    CONSUL_1_9,
+    CONSUL_1_16,
+    UNANNOUNCED,
+    Release,
+    proconsul_release,
+)
 from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLToken
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.errors import DomainError
 from proconsul.domain.kv.types import DirEntry
-from proconsul.domain.later_use import later_fields_in, unsupported_fields_in
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.vault_config import parse_vault
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, lacking_fields
 from proconsul.domain.queries.template import compile_template
 from proconsul.domain.queries.types import PreparedQuery
+from proconsul.domain.requirements import (
+    may_be_guarded,
+    requirements,
+    unsupported_fields_in,
+)
 from proconsul.domain.system_metadata import KEY_PREFIX
 from proconsul.state import peerings
 from proconsul.state.restore import load, split_records
 from proconsul.state.table import METADATA, TABLES
-from proconsul.state.tables import Tables
+from proconsul.state.tables import GUARDED_COMMANDS, Tables
 from proconsul.util import unsupported
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, run_to_completion
@@ -37,7 +49,7 @@ UNKNOWN = "proconsul does not know these kinds or fields, which a later version 
 _PROXY_DEFAULTS = ("proxy-defaults", "global")
 _DROPPED = re.compile(rb"SessionName|DestinationPort")
 """Fields of missing features that the catalog does not keep. The search saves decoding most records twice."""
-_BIND_TYPES_OF_1_16 = frozenset({"service", "node", "role"})
+_PLAIN_BIND_TYPES = frozenset({"service", "node", "role"})
 
 
 class Ineffective(NamedTuple):
@@ -174,37 +186,52 @@ def _rows(t: Tables) -> Iterator[tuple[str, Any, Any]]:
                 yield f"{noun}/{row_id} on {node}", row, None
 
 
-def unshareable(t: Tables, level: Level) -> Steps[str]:
-    """Returns one thing in a state that rules out a quorum with Consul servers of this level, or ""."""
-    if found := peerings.obstacle(t):
+def unshareable(t: Tables, release: Release) -> Steps[str]:
+    """Returns one thing in a state that rules out a quorum with servers of this release, or ""."""
+    if found := _unshareable_table(t, release):
         return found
-    for kind, name in t.config_entries:
-        if level < ENTRY_TYPES[kind].LEVEL:
-            return f"the config entry {kind}/{name}"
-    for kind, name in t.kept.get(MessageType.CONFIG_ENTRY, ()):
-        if level < OpaqueEntry(kind).LEVEL:
-            return f"the config entry {kind}/{name}"
-    for record in t.kept:
-        if level < Level.CONSUL_1_16 or record == MessageType.CENSUS:
-            return f"records of type {record}"
-    if level is Level.CONSUL_1_8 and (rows := METADATA.rows(t)):
-        return f"system metadata ({min(rows).partition(':')[0]})"
-    for name, row, _ in _rows(t):
-        if path := next(later_fields_in(row, level), ""):
-            return f"{path} of {name}"
-        if isinstance(row, ACLBindingRule) and row.bind_type not in _BIND_TYPES_OF_1_16:
+    for name, row, _ in chain(_rows(t), _other_rows(t)):
+        for path, needs in requirements(row):
+            if not release.has(needs):
+                return f"{path} of {name}"
+        binds_policy = isinstance(row, ACLBindingRule) and row.bind_type not in _PLAIN_BIND_TYPES
+        if binds_policy and not release.has(Capability.TEMPLATED_POLICIES):
             return f"BindType {row.bind_type} of {name}"
         yield
     return ""
 
 
-def oldest_reader(t: Tables) -> Level:
-    """Returns the lowest level that a server with this state can have. It reads only small tables."""
+def _unshareable_table(t: Tables, release: Release) -> str:
+    is_opaque = release.has(Capability.OPAQUE_ENTRIES)
+    if not is_opaque and (found := peerings.obstacle(t)):
+        return found
+    for kind, name in chain(t.config_entries, t.kept.get(MessageType.CONFIG_ENTRY, ())):
+        if not release.has(ENTRY_TYPES.get(kind, OpaqueEntry(kind)).NEEDS):
+            return f"the config entry {kind}/{name}"
+    for record in () if is_opaque else t.kept:
+        if not release.has(Capability.SCHEMA_1_16) or record == MessageType.CENSUS:
+            return f"records of type {record}"
+    if not release.has(Capability.SYSTEM_METADATA) and (rows := METADATA.rows(t)):
+        return f"system metadata ({min(rows).partition(':')[0]})"
+    return ""
+
+
+def _other_rows(t: Tables) -> Iterator[tuple[str, Any, None]]:
+    """Continues `_rows` with the tables whose type has gained a field in a release of ours."""
+    small = (t.sessions, t.ca_roots, t.ca_config, t.ca_provider_states, t.autopilot, t.virtual_ips)
+    for rows in (*(list(table.values()) for table in small), t.kvs.part().values()):
+        for row in takewhile(lambda row: may_be_guarded(type(row)), rows):
+            yield f"a {type(row).__name__}", row, None
+
+
+def oldest_reader(t: Tables) -> Release:
+    """Returns the oldest release that a server with this state can run. It reads only small tables."""
+    if t.needed and GUARDED_COMMANDS in t.index:
+        return proconsul_release(t.needed)
     keys = METADATA.rows(t)
-    needed = max(
-        (ENTRY_TYPES[kind].LEVEL for kind, _ in t.config_entries), default=Level.CONSUL_1_8
-    )
     if any(not key.startswith(KEY_PREFIX) for key in keys):
-        return max(needed, Level.CONSUL_1_16 if "virtual-ips" in keys else Level.CONSUL_1_9)
-    # No later Consul was ever here, or there would be keys of its own.
-    return Level.PROCONSUL if keys or needed > Level.CONSUL_1_8 else needed
+        candidates = [CONSUL_1_16] if t.rules.allocates_virtual_ips else [CONSUL_1_9, CONSUL_1_16]
+    else:  # No later Consul was ever here, or there would be keys of its own.
+        candidates = [] if keys else [CONSUL_1_8]
+    needs = {ENTRY_TYPES[kind].NEEDS for kind, _ in t.config_entries}
+    return next((release for release in candidates if all(map(release.has, needs))), UNANNOUNCED)

@@ -21,6 +21,7 @@ from proconsul.domain.codec.decoding import BATCH_BYTES, decode_large
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.kv.session import Session
 from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import MessageType, explain_type
 from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.mesh.virtual_ips import FreeVirtualIP, ServiceVirtualIP
@@ -53,7 +54,7 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.transaction import Transaction
-from proconsul.util.errors import WireError
+from proconsul.util.errors import NewerDataError, WireError
 from proconsul.util.gocase import go_lower
 from proconsul.wire.msgpack_depth import cut_deep_values
 
@@ -70,7 +71,7 @@ def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
         return _load(filter(None, split_records(chunks)))
     except (WireError, StateError) as error:
         problem = f"snapshot cannot be restored: {error}"
-    except FsmError as error:
+    except (FsmError, NewerDataError) as error:
         problem = str(error)
     raise FsmError(problem)  # without the original traceback, which refers to all rows
 
@@ -189,6 +190,8 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
         TABLES[type_].restore(tx, body)
     elif type_ is MessageType.CHUNKING_STATE:
         chunker.load(body)
+    elif type_ is MessageType.GUARD:
+        tx.t.needed = decode_large(body, Guard).check()
     elif type_ in kept.TYPES:
         kept.restore(tx, type_, body)
     else:
@@ -222,7 +225,7 @@ def _ca_root(tx: Transaction, row: CARoot) -> None:
 
 
 def _ca_provider(tx: Transaction, row: CAConsulProviderState) -> None:
-    tx.put(tx.t.ca_provider_states, row.id, row)
+    connect.insert_provider_state(tx, row)
     tx.raise_to(CA_PROVIDER, row.modify_index)
 
 

@@ -11,22 +11,28 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 from operator import itemgetter
+from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import astuple, replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, encode
 from proconsul.domain.catalog.types import HealthCheck, Node, RegisterRequest
 from proconsul.domain.federation.states import FEDERATION_UPSERT, FederationStateRequest
 from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import MessageType
-from proconsul.state import config_entries, kept, table
+from proconsul.domain.requirements import guarded_needs, guarded_requirements, may_be_guarded
+from proconsul.state import config_entries, kept, records, table
 from proconsul.state.catalog.indexes import for_snapshot
 from proconsul.state.chunking import ChunkAssembler
-from proconsul.state.intention_migration import adapt_records, hide_own_kind
+from proconsul.state.intention_migration import adapt_records, hide_from_consul, hide_own_kind
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
+
+T = TypeVar("T")
 
 _CHUNK_BYTES = 64 << 10
 _REPEATED_BYTES_MAX = 1024
@@ -47,16 +53,42 @@ class SnapshotHeader(GoStruct, frozen=True, gc=False):
     last_index: int = 0
 
 
+class _GuardCollector:
+    """Finds the capabilities that the rows need while they are encoded (`domain.log.guard`)."""
+
+    def __init__(self) -> None:
+        self._needs = Capability.NONE
+
+    def note(self, row: T) -> T:
+        """Adds the needs of a row, and returns that row."""
+        if may_be_guarded(type(row)) and (found := guarded_requirements(row)):
+            self._needs |= guarded_needs(found)
+        return row
+
+    def encode(
+        self, type_: MessageType, rows: Iterable[object]
+    ) -> Iterator[tuple[MessageType, bytes]]:
+        """Returns the records of these rows."""
+        return ((type_, encode(self.note(row))) for row in rows)
+
+    def record(self) -> Iterator[tuple[MessageType, bytes]]:
+        """Yields the guard if any row needs one. It must follow all rows."""
+        if needs := self._needs:
+            yield hide_from_consul(
+                "dropped-capabilities", ",".join(needs.names), encode_guard(needs)
+            )
+
+
 def dump(tables: Tables, indexes: dict[str, int], chunker: ChunkAssembler) -> Iterator[bytes]:
     """The snapshot in chunks of about 64 KiB; later writes do not show in it."""
-    records = adapt_records(tables, _records(tables, indexes, chunker))
+    groups = adapt_records(tables, _records(tables, indexes, chunker))
     last = max(max(t.index.values(), default=0) for t in (tables, *tables.imported.values()))
-    return _chunks(encode(SnapshotHeader(last)), records)
+    return _chunks(encode(SnapshotHeader(last)), groups)
 
 
-def _chunks(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
+def _chunks(header: bytes, groups: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
     chunk = bytearray(header)
-    for group in records:
+    for group in groups:
         for type_, body in group:
             chunk.append(type_)
             chunk += body
@@ -75,38 +107,38 @@ def _records(
         for _, row in sorted(t.federation_states.items())
     ]
     index = (IndexEntry(*item) for item in for_snapshot(t, indexes))
-    chunks = chunker.dump()
+    chunks, guard = chunker.dump(), _GuardCollector()
     return [
-        _plain(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),
-        _plain(MessageType.FREE_VIRTUAL_IP, list(t.free_virtual_ips.values())),
-        _registrations(t.node_keys.part(), t.node_snapshots.take()),
+        guard.encode(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),
+        guard.encode(MessageType.FREE_VIRTUAL_IP, list(t.free_virtual_ips.values())),
+        _registrations(t.node_keys.part(), t.node_snapshots.take(), guard),
         *(
-            _registrations(of.node_keys.part(), of.node_snapshots.take())
+            _registrations(of.node_keys.part(), of.node_snapshots.take(), guard)
             for of in t.imported.values()
         ),
-        (
-            (MessageType.COORDINATE_BATCH_UPDATE, encode([row]))
-            for row in [row for of_node in t.coordinates.values() for row in of_node.values()]
+        guard.encode(
+            MessageType.COORDINATE_BATCH_UPDATE,
+            [[row] for of_node in t.coordinates.values() for row in of_node.values()],
         ),
-        _plain(MessageType.SESSION, list(t.sessions.values())),
-        _plain(MessageType.KVS, t.kvs.part().values()),
+        guard.encode(MessageType.SESSION, list(t.sessions.values())),
+        guard.encode(MessageType.KVS, t.kvs.part().values()),
         _tombstones(t.tombstones.part()),
-        _plain(MessageType.AUTOPILOT, list(t.autopilot.values())),
-        _plain(MessageType.CONNECT_CA, list(t.ca_roots.values())),
-        _plain(MessageType.CONNECT_CA_PROVIDER_STATE, list(t.ca_provider_states.values())),
-        _plain(MessageType.CONNECT_CA_CONFIG, list(t.ca_config.values())),
+        guard.encode(MessageType.AUTOPILOT, list(t.autopilot.values())),
+        guard.encode(MessageType.CONNECT_CA, list(t.ca_roots.values())),
+        guard.encode(
+            MessageType.CONNECT_CA_PROVIDER_STATE,
+            [*t.ca_provider_states.values(), *records.dump(t)],
+        ),
+        guard.encode(MessageType.CONNECT_CA_CONFIG, list(t.ca_config.values())),
         # Consul would allocate virtual IPs for entries that follow the system metadata.
-        map(hide_own_kind, config_entries.dump(t)),
-        table.dump(t),
-        _plain(MessageType.FEDERATION_STATE, states),
+        map(hide_own_kind, config_entries.dump(t, guard.note)),
+        table.dump(t, guard.note),
+        guard.encode(MessageType.FEDERATION_STATE, states),
         kept.dump(t),
-        _plain(MessageType.INDEX, index),
+        guard.encode(MessageType.INDEX, index),
         iter([(MessageType.CHUNKING_STATE, chunks)]),
+        guard.record(),
     ]
-
-
-def _plain(type_: MessageType, rows: Iterable[object]) -> Iterator[tuple[MessageType, bytes]]:
-    return ((type_, encode(row)) for row in rows)
 
 
 def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]:
@@ -115,13 +147,13 @@ def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]
 
 
 def _registrations(
-    keys: Iterable[str], snapshot: ReadSnapshot[NodeRows]
+    keys: Iterable[str], snapshot: ReadSnapshot[NodeRows], guard: _GuardCollector
 ) -> Iterator[tuple[MessageType, bytes]]:
     for node, own_services, own_checks, _ in filter(None, map(snapshot.get, keys)):
         # They are copied before the first record, since the read snapshot's rows are only valid until then.
         services, checks = own_services.copy(), own_checks.copy()
         request = _node_request(node)
-        yield MessageType.REGISTER, encode(request)
+        yield MessageType.REGISTER, encode(guard.note(request))
         strings = chain(
             *(node.meta or {}).items(),
             *(node.tagged_addresses or {}).items(),
@@ -136,9 +168,9 @@ def _registrations(
                 skip_node_update=True,
             )
         for _, service in sorted(services.items(), key=itemgetter(0)):
-            yield MessageType.REGISTER, encode(replace(request, service=service))
+            yield MessageType.REGISTER, encode(replace(request, service=guard.note(service)))
         for _, check in sorted(checks.items(), key=itemgetter(0)):
-            yield MessageType.REGISTER, encode(_check_request(request, check))
+            yield MessageType.REGISTER, encode(_check_request(request, guard.note(check)))
 
 
 def _node_request(node: Node) -> RegisterRequest:

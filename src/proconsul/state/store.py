@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.kv.txn import TxnOp
 from proconsul.domain.operator.types import AutopilotConfig, AutopilotSetConfigRequest
 from proconsul.state import txn
@@ -26,7 +27,7 @@ from proconsul.state.kv import KvQueries
 from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
 from proconsul.state.system_metadata import MetadataQueries
-from proconsul.state.tables import AUTOPILOT, VIRTUAL_IPS, Tables
+from proconsul.state.tables import AUTOPILOT, GUARDED_COMMANDS, VIRTUAL_IPS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.steps import Steps
@@ -93,6 +94,11 @@ class Store:
         """Returns the index and the watch of all virtual IPs. `state.virtual_ips.find` reads them."""
         index = max(self._tables.max_index(VIRTUAL_IPS), self._watches.local_index(VIRTUAL_IPS), 1)
         return QueryResult(index, None, Watch(self._watches, (VIRTUAL_IPS,)))
+
+    def needed_capabilities(self) -> QueryResult[Capability]:
+        """Returns the capabilities that the guards in this server's snapshot and log have named."""
+        index = max(self._tables.max_index(GUARDED_COMMANDS), 1)
+        return QueryResult(index, self._tables.needed, Watch(self._watches, (GUARDED_COMMANDS,)))
 
     def write(self, index: int, change: Callable[[Transaction], T]) -> T:
         """Runs a command's `change` and wakes the readers. If it raises, nothing changes."""

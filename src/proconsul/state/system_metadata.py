@@ -8,6 +8,7 @@ from typing import TypeVar
 from proconsul.domain.system_metadata import (
     DELETE,
     KEY_PREFIX,
+    PORTABLE_PREFIX,
     SERVER_TOKEN,
     UPSERT,
     Record,
@@ -59,7 +60,7 @@ def value_of(tables: Tables, key: str) -> str:
 
 
 class MetadataQueries:
-    """Reads of records. Each read decodes them. All records share one index and one watch."""
+    """Reads of records. Each read decodes them. All but the portable ones share one index and watch."""
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
@@ -77,14 +78,16 @@ class MetadataQueries:
 
     def row(self, key: str) -> SystemMetadataEntry:
         """Returns a row. A missing one has an empty value and the index 0."""
-        return METADATA.rows(self._tables()).get(go_lower(key)) or SystemMetadataEntry(key)
+        t = self._tables()
+        rows = t.portable_records if key.startswith(PORTABLE_PREFIX) else METADATA.rows(t)
+        return rows.get(go_lower(key)) or SystemMetadataEntry(key)
 
     def version(self) -> QueryResult[None]:
         """Returns the index and the watch of all records, without decoding any."""
         return self._result(None)
 
     def has_records(self) -> bool:
-        """Returns True if there are records of our own subsystems."""
+        """Returns True if there are records of our own subsystems, other than portable ones."""
         return any(key.startswith(KEY_PREFIX) for key in METADATA.rows(self._tables()))
 
     def has_rows(self) -> bool:

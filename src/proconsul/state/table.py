@@ -27,6 +27,7 @@ from proconsul.domain.acl.types import (
     ACLRole,
     ACLToken,
 )
+from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.intentions.types import Intention
@@ -194,10 +195,14 @@ TABLES: dict[MessageType, Table[Any]] = {
 """By the type of their records in snapshots."""
 
 
-def dump(tables: Tables) -> Iterator[tuple[MessageType, bytes]]:
-    """The records of all these tables as they are now. They are encoded as they are drawn."""
+def dump(
+    tables: Tables, visit: Callable[[GoStruct], GoStruct]
+) -> Iterator[tuple[MessageType, bytes]]:
+    """The records of all these tables as they are now. Each row passes `visit` when it is encoded."""
     rows = [
         (record, key, row) for record in TABLES for key, row in tables.rows.get(record, {}).items()
     ]
     unknown = dict(tables.unknown)
-    return ((record, encode_whole(row, unknown.get((record, key)))) for record, key, row in rows)
+    return (
+        (record, encode_whole(visit(row), unknown.get((record, key)))) for record, key, row in rows
+    )

@@ -10,6 +10,8 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.rules import RULES_1_8, RULES_1_16, RuleSet
 from proconsul.domain.catalog.coordinate import NodeCoordinate
 from proconsul.domain.catalog.types import CheckServiceNode, HealthCheck, Node, NodeService
 from proconsul.domain.federation.states import FederationState
@@ -22,6 +24,7 @@ from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.mesh.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
 from proconsul.domain.operator.types import AutopilotConfig
+from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.gocase import go_lower
@@ -44,6 +47,8 @@ INTENTION_ENTRIES = "service-intentions"
 """These entries have an index of their own, so that they and the discovery chains do not wake each other."""
 GATEWAY_SERVICES = "gateway-services"
 VIRTUAL_IPS = "service-virtual-ips"
+GUARDED_COMMANDS = "guarded-commands"
+"""The index of the last log entry that had a guard."""
 EXTINCTION = "service_last_extinction"
 NODE_EXTINCTION = "node_last_extinction"
 """The local index at which the name of a node last vanished."""
@@ -124,6 +129,7 @@ class Tables:
         self.ca_roots: dict[str, CARoot] = {}
         self.ca_config: dict[str, CAConfiguration] = {}
         self.ca_provider_states: dict[str, CAConsulProviderState] = {}
+        self.portable_records: dict[str, SystemMetadataEntry] = {}
         self.autopilot: dict[str, AutopilotConfig] = {}
         self.config_entries: dict[tuple[str, str], ConfigEntry] = {}
         """By `entry_key`."""
@@ -147,6 +153,9 @@ class Tables:
         """By type and key: the snapshot records of features that we lack (`state.kept`)."""
         self.imported: dict[str, Tables] = {}
         """By peer: the catalog that Consul imported from it. Only snapshots read it."""
+        self.needed = Capability.NONE
+        """The guards of the restored snapshot and of all later entries. Servers restore at different
+        times, so no command may depend on this."""
 
     @property
     def intentions_migrated(self) -> bool:
@@ -165,9 +174,9 @@ class Tables:
         return row is not None and bool(row.value)
 
     @property
-    def has_current_rules(self) -> bool:
-        """True if commands are applied as by Consul 1.16, and False if as by 1.8 (ADR 26)."""
-        return self._is_imported or self.has_flag(ENABLED)
+    def rules(self) -> RuleSet:
+        """The rules by which commands are applied. Consul's flag for virtual IPs selects them (ADR 26)."""
+        return RULES_1_16 if self._is_imported or self.has_flag(ENABLED) else RULES_1_8
 
     def node_changes(self, key: str) -> None:
         """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""

@@ -82,7 +82,7 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> TxnOutcome:
 
 
 def _dispatch(tx: Transaction, op: TxnOp) -> Results:
-    if tx.t.has_current_rules and not all(_names(op)):
+    if tx.t.rules.validates_keys_on_lookup and not all(_names(op)):
         raise StateError("failed lookup: index error: object is missing a value for this index")
     if op.kv is not None:
         return _kv(tx, op.kv)
@@ -181,7 +181,7 @@ def _knows_get_or_empty(t: Tables) -> bool:
     they register servers.
     """
     servers = (t.services[node][key] for node, key in t.service_names.get(CONSUL_SERVICE, ()))
-    return t.has_current_rules or any("read_replica" in (row.meta or ()) for row in servers)
+    return t.rules.has_get_or_empty or any("read_replica" in (row.meta or ()) for row in servers)
 
 
 def _expect(row: DirEntry | None, what: str, key: str) -> DirEntry:

@@ -61,7 +61,7 @@ def release(
     names, tx = tx.t.service_names, tx.parent or tx
     t, key = tx.t, go_lower(service)
     row = t.virtual_ips.get((go_lower(peer), key))
-    if row is None or not t.has_current_rules or key in names:
+    if row is None or not t.rules.allocates_virtual_ips or key in names:
         return
     if any((kind, key) in t.config_entries for kind in _KINDS):
         return
@@ -88,7 +88,7 @@ def with_tags(tx: Transaction, service: NodeService) -> NodeService:
     if tx.preserve:
         return service
     tags, local = None, tx.parent or tx  # imported services share the counter
-    if (name := mesh_name(service)) and local.t.has_current_rules:
+    if (name := mesh_name(service)) and local.t.rules.allocates_virtual_ips:
         tags = {v.TAG: ServiceAddress(allocate(local, name, service.peer_name or ""), service.port)}
     if service.kind == c.TERMINATING_GATEWAY and tx.t.has_flag(v.ENABLED_FOR_GATEWAYS):
         entry = tx.t.config_entries.get(entry_key(service.kind, service.service))

@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import Any
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.fields import Tag, tagged
+from proconsul.domain.fields import declared_fields
 
 _LATER_IN_VIEWS = frozenset(
     {
@@ -100,7 +100,7 @@ def _tagged_names(base: type) -> Iterator[str]:
     structs: list[type] = base.__subclasses__()
     for struct in structs:
         if struct.__module__.startswith("proconsul.domain"):
-            yield from (field.encode_name for field in tagged(struct, Tag.AFTER_CONSUL_1_8))
+            yield from (field.encode_name for field in declared_fields(struct) if field.is_later)
             yield from _tagged_names(struct)
 
 

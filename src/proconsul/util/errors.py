@@ -21,5 +21,9 @@ class RemoteError(ProconsulError):
     safe_to_retry = False
 
 
+class NewerDataError(ProconsulError):
+    """Stored data need a capability that this build lacks. They are intact, and a newer build reads them."""
+
+
 class ConfigError(ProconsulError):
     """A setting is unknown, invalid or contradictory. The message names the key, the file and what to do."""

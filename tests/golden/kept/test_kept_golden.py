@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, Release
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
@@ -18,7 +19,6 @@ from proconsul.domain.catalog.types import (
     RegisterRequest,
 )
 from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
-from proconsul.domain.levels import Level
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.resolve import resolve
@@ -105,8 +105,8 @@ def test_everything_without_effect_is_listed() -> None:
 
 
 def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
-    def obstacle(fsm: Fsm, level: Level = Level.CONSUL_1_16) -> str:
-        return run_to_completion(unshareable(fsm.store.tables, level))
+    def obstacle(fsm: Fsm, release: Release = CONSUL_1_16) -> str:
+        return run_to_completion(unshareable(fsm.store.tables, release))
 
     assert obstacle(restored(PEERED)) == "the peering east"
     fsm = restored(ENDED)
@@ -114,8 +114,8 @@ def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
     deletion = pack("exported-services") + pack({"Op": "delete", "Entry": {"Name": "default"}})
     fsm.apply(1000, bytes([MessageType.CONFIG_ENTRY]) + pack(deletion))
     assert obstacle(fsm) == ""
-    assert obstacle(fsm, Level.CONSUL_1_9) == "the config entry api-gateway/edge"
-    assert obstacle(fsm, Level.CONSUL_1_8) == "the config entry service-intentions/web"
+    assert obstacle(fsm, CONSUL_1_9) == "the config entry api-gateway/edge"
+    assert obstacle(fsm, CONSUL_1_8) == "the config entry service-intentions/web"
 
 
 def test_a_peering_that_the_peer_terminated_is_kept_but_not_active() -> None:

@@ -1,10 +1,10 @@
-"""The table of versions in docs/how-to/migrating.md, and the README, agree with cluster/versions.py."""
+"""The table of versions in docs/how-to/migrating.md, and the README, agree with compat/releases.py."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from proconsul.cluster.versions import Support, support_of
+from proconsul.compat.releases import Support, support_of
 
 ROOT = Path(__file__).resolve().parents[3]
 VERSIONS = [f"1.{minor}.{patch}" for minor in range(8, 40) for patch in range(30)] + ["2.0.0"]

@@ -32,6 +32,7 @@ from proconsul.agent.services.stored import (
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import HealthCheck, NodeService
+from proconsul.domain.log.guard import Guard
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 
@@ -282,4 +283,5 @@ def _read_all(directory: Path | None, type_: type[T], what: str) -> Iterator[T]:
         except (msgspec.MsgspecError, OSError) as error:
             log.error("cannot restore %s from %s, repair or delete the file: %s", what, path, error)
             continue
+        Guard(getattr(stored, "guard", None) or ()).check(str(path))
         yield stored

@@ -40,8 +40,8 @@ from proconsul.domain.catalog.definitions import (
     UnknownIdError,
 )
 from proconsul.domain.catalog.types import CRITICAL, PASSING, HealthCheck, NodeService
-from proconsul.domain.later_use import unsupported_in_service
 from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
+from proconsul.domain.requirements import unsupported_in_service
 from proconsul.reads.agent_cache.cache import ResolveAuthorizer
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint

@@ -10,6 +10,7 @@ from proconsul.domain.base import wire_name
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.fields import Tag, untagged
+from proconsul.domain.requirements import guarded_needs, guarded_requirements
 
 REMOTE, LOCAL = "remote", "local"
 """Where a definition came from: HTTP, or the agent's configuration."""
@@ -22,6 +23,8 @@ class StoredService(msgspec.Struct, frozen=True, rename=wire_name):
     token: str = ""
     source: str = LOCAL
     locally_registered_as_sidecar: bool = False
+    guard: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The capabilities without which a build would drop a field."""
 
 
 class StoredHealth(msgspec.Struct, frozen=True, rename=wire_name):
@@ -46,6 +49,7 @@ class StoredCheck(msgspec.Struct, frozen=True, rename=wire_name):
     chk_type: CheckType | None = None
     token: str = ""
     source: str = LOCAL
+    guard: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class StoredReport(msgspec.Struct, frozen=True, rename=wire_name):
@@ -69,13 +73,21 @@ class StoredDefaults(msgspec.Struct, frozen=True, rename=wire_name):
 
 def service_file(service: NodeService, token: str) -> Any:
     """The file of a service that was registered over HTTP."""
-    return _to_json(StoredService(service, token, REMOTE, service.locally_registered_as_sidecar))
+    return _to_json(
+        StoredService(
+            service, token, REMOTE, service.locally_registered_as_sidecar, _guard(service)
+        )
+    )
 
 
 def check_file(check: HealthCheck, how: CheckType | None, token: str, source: str) -> Any:
     """The file of a check. `how` is None for maintenance, which nothing runs."""
     fields = {name: getattr(check, name) for name in StoredHealth.__struct_fields__}
-    return _to_json(StoredCheck(StoredHealth(**fields), how, token, source))
+    return _to_json(StoredCheck(StoredHealth(**fields), how, token, source, _guard(how)))
+
+
+def _guard(definition: object) -> tuple[str, ...] | msgspec.UnsetType:
+    return tuple(guarded_needs(guarded_requirements(definition)).names) or msgspec.UNSET
 
 
 def _to_json(value: Any) -> Any:
@@ -88,5 +100,5 @@ def _to_json(value: Any) -> Any:
         field.encode_name: _to_json(item)
         for field in untagged(type(value), Tag.NO_JSON)
         if (item := getattr(value, field.name)) is not msgspec.UNSET
-        and not (Tag.AFTER_CONSUL_1_8 in field.tags and item == field.default)
+        and not (field.is_later and item == field.default)
     }

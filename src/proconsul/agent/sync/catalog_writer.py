@@ -25,6 +25,7 @@ from proconsul.domain.catalog.types import (
     Locality,
     RegisterRequest,
 )
+from proconsul.domain.requirements import requirements
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -192,7 +193,7 @@ class CatalogWriter:
         token = entry.token or self._tokens.default
         request = msgspec.structs.replace(self._registration(token), service=owner, check=check)
         try:
-            await self._register(request)
+            await self._register_check(request)
         except ProconsulError as error:
             if not is_blocked(error):
                 raise
@@ -207,6 +208,17 @@ class CatalogWriter:
             return
         log.info("Synced check: check=%s", check.check_id)
         entry.in_sync, entry.in_catalog = entry.check is check, check
+
+    async def _register_check(self, request: RegisterRequest) -> None:
+        """Sends the check alone if a server cannot store its service, so that health stays current."""
+        try:
+            await self._register(request)
+        except ProconsulError as error:
+            if is_blocked(error) or not is_refusal(error) or not requirements(request.service):
+                raise
+        else:
+            return
+        await self._register(msgspec.structs.replace(request, service=None))
 
     async def _send_status(self, entry: CheckEntry) -> None:
         """Write a changed status with the agent's token, because the check's own was deleted or restricted.

@@ -13,7 +13,7 @@ from proconsul.cli.migrate.differences import check_differences
 from proconsul.cli.migrate.findings import Findings
 from proconsul.cli.migrate.handshakes import check_handshakes
 from proconsul.cli.migrate.running import check_agent, check_servers
-from proconsul.cluster.versions import Support
+from proconsul.compat.releases import Support
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.raft.snapshot_archive import ArchiveError
 

@@ -166,7 +166,7 @@ def own_root(findings: Findings) -> Iterator[str]:
 
 def wildcard_gateways(findings: Findings) -> Iterator[str]:
     tables = findings.store.tables
-    rows = () if tables.has_current_rules else tables.gateway_services
+    rows = () if tables.rules.links_gateways_by_kind else tables.gateway_services
     return (f"gateway/{gateway}" for gateway, service, _ in rows if service == "*")
 
 

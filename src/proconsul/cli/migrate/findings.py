@@ -10,7 +10,8 @@ from typing import BinaryIO
 
 from msgspec import Struct, field
 
-from proconsul.cluster.versions import Support, level_of_version, support_of
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import CONSUL_1_9, THIS_BUILD, Support, consul_release, support_of
 from proconsul.config import support
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
@@ -19,7 +20,6 @@ from proconsul.config.sources import ConfigSource, read_paths
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.bounds import excess_in_service
 from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
-from proconsul.domain.levels import Level
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import read_archive
 from proconsul.state import peerings
@@ -138,9 +138,9 @@ class Findings(Struct):
             self.odd_keys.append(f"key/{key}")
 
     def _check_quorum(self, tables: Tables) -> None:
-        levels = (level_of_version(server.version) for server in self.consul_servers)
-        level = min(levels, default=Level.PROCONSUL)
-        if level is Level.CONSUL_1_16 and not tables.has_current_rules:
+        versions = [server.version for server in self.consul_servers]
+        release = consul_release(*versions) if versions else THIS_BUILD
+        if not release.has(Capability.LEGACY_RULES) and not tables.rules.allocates_virtual_ips:
             self.warnings.append(
                 "Consul has not turned on virtual IPs, as with connect.enabled = false. Until one of our "
                 "servers has led, they apply its log as 1.8 does, and their blocking indexes differ: "
@@ -148,10 +148,8 @@ class Findings(Struct):
             )
         if found := peerings.obstacle(tables):
             self.obstacles.append(f"Our servers refuse to join while there is {found}: delete it")
-        elif level is not Level.PROCONSUL and (
-            found := run_to_completion(unshareable(tables, level))
-        ):
-            if level is Level.CONSUL_1_9:
+        elif versions and (found := run_to_completion(unshareable(tables, release))):
+            if release is CONSUL_1_9:
                 self.obstacles.append(
                     f"Upgrade to Consul 1.16 first, because the state has {found}"
                 )

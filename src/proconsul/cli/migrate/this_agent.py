@@ -28,7 +28,7 @@ from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, NodeService
-from proconsul.domain.later_use import unsupported_in_service
+from proconsul.domain.requirements import unsupported_in_service
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.catalog.registration import prepared_service
 from proconsul.util.defaults import ANONYMOUS_SECRET

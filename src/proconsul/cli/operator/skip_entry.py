@@ -11,6 +11,8 @@ from typing import Any
 from proconsul.cli.command import Command, columnize, out
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
+from proconsul.domain.base import bytes_of, decode
+from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.raft.core.types import RaftError, RaftOutput
@@ -88,6 +90,8 @@ def _describe(entry: Entry) -> str:
     number, body = entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG, entry.data[1:]
     name = MessageType(number).name if number in set(MessageType) else "unknown"
     try:
+        if number == MessageType.GUARD and (inner := bytes_of(decode(body, Guard).command)):
+            return _describe(Entry(entry.index, entry.term, entry.type, inner))
         if number in {MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS}:
             body = open_request(body)[2]
         content = json.dumps(_readable(unpack_large(body)), indent=2, default=repr)

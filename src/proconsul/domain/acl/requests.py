@@ -6,10 +6,11 @@ from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType, field
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import ZERO_TIME, GoStruct, Int64, Uint64
-from proconsul.domain.fields import Later, Tag
+from proconsul.domain.fields import Later
 from proconsul.domain.options import DCSpecificRequest, QueryMeta, QueryOptions, WriteRequest
 
 
@@ -333,7 +334,7 @@ class ACLRequest(_Write, frozen=True, gc=False):
     """A write in the API before Consul 1.4. It is also a command in the log."""
 
     op: str = ""
-    acl: Annotated[ACL, Tag.REMOVED_BY_CONSUL_1_16] = ACL()
+    acl: Annotated[ACL, Capability.LEGACY_ACLS] = ACL()
 
 
 class ACLSpecificRequest(_Read, frozen=True, gc=False):

@@ -15,6 +15,7 @@ from typing import Annotated, Any, TypeVar
 from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, ZERO_TIME, GoStruct, Int64, Uint64, bytes_of, raw_bytes
 from proconsul.domain.codec.json_view import DurationString
 from proconsul.domain.fields import Tag
@@ -44,7 +45,6 @@ POLICY_NAME = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9_-]+(/[A-Za-z0-9_-]*)?")
 AUTH_METHOD_NAME = re.compile(r"[A-Za-z0-9_-]{1,128}")
 
 _HASH_BYTES = 32
-_LATER = Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
 
 MANAGEMENT_RULES = """
 acl = "write"
@@ -116,7 +116,7 @@ class ACLTemplatedPolicy(GoStruct, frozen=True, gc=False):
 
 
 TemplatedPolicies = Annotated[
-    list[ACLTemplatedPolicy] | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16
+    list[ACLTemplatedPolicy] | UnsetType | None, Tag.OMIT_EMPTY, Capability.TEMPLATED_POLICIES
 ]
 
 
@@ -132,7 +132,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
     node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
     templated_policies: TemplatedPolicies = UNSET
     type: Annotated[str, Tag.NO_JSON] = ""
-    rules: Annotated[str, Tag.OMIT_EMPTY | Tag.REMOVED_BY_CONSUL_1_16] = ""
+    rules: Annotated[str, Tag.OMIT_EMPTY, Capability.LEGACY_ACLS] = ""
     local: bool = False
     auth_method: Annotated[str, Tag.OMIT_EMPTY] = ""
     raw_expiration_time: Annotated[Raw, Tag.OMIT_EMPTY] = NIL
@@ -191,7 +191,7 @@ class ACLTokenListStub(GoStruct, frozen=True, gc=False):
     """A token in a list. Lists of Consul 1.8 have no secrets."""
 
     accessor_id: str = ""
-    secret_id: Annotated[str | UnsetType, _LATER] = UNSET
+    secret_id: Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16] = UNSET
     description: str = ""
     policies: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
     roles: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
@@ -218,7 +218,7 @@ class ACLPolicy(GoStruct, frozen=True, gc=False):
     name: str = ""
     description: str = ""
     rules: str = ""
-    syntax: Annotated[Int64, Tag.NO_JSON | Tag.REMOVED_BY_CONSUL_1_16] = 0
+    syntax: Annotated[Int64, Tag.NO_JSON, Capability.LEGACY_ACLS] = 0
     datacenters: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
@@ -276,7 +276,7 @@ class ACLBindingRule(GoStruct, frozen=True, gc=False):
     bind_type: str = ""
     bind_name: str = ""
     bind_vars: Annotated[
-        ACLTemplateVariables | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16
+        ACLTemplateVariables | UnsetType | None, Tag.OMIT_EMPTY, Capability.TEMPLATED_POLICIES
     ] = UNSET
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
@@ -310,8 +310,10 @@ class ACLAuthMethodListStub(GoStruct, frozen=True, gc=False):
     type: str = ""
     display_name: Annotated[str, Tag.OMIT_EMPTY] = ""
     description: Annotated[str, Tag.OMIT_EMPTY] = ""
-    max_token_ttl_ns: Annotated[DurationString, _LATER | Tag.JSON_FIRST] = 0
-    token_locality: Annotated[str, _LATER] = ""
+    max_token_ttl_ns: Annotated[
+        DurationString, Tag.OMIT_EMPTY | Tag.JSON_FIRST, Capability.SCHEMA_1_16
+    ] = 0
+    token_locality: Annotated[str, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16] = ""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 

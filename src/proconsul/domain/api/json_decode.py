@@ -112,7 +112,7 @@ def _without_empty(type_: type, values: dict[str, Any]) -> dict[str, Any]:
 
 @cache
 def _unset_if_empty(type_: type) -> list[str]:
-    later = tagged(type_, Tag.AFTER_CONSUL_1_8 | Tag.OMIT_EMPTY)
+    later = (field for field in tagged(type_, Tag.OMIT_EMPTY) if field.is_later)
     return [field.name for field in later if field.default is msgspec.UNSET]
 
 

@@ -12,6 +12,7 @@ from typing import Annotated, Any
 from msgspec import Struct, field
 from msgspec.structs import astuple, replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, decode, encode
 from proconsul.domain.catalog.types import (
     CRITICAL,
@@ -56,16 +57,18 @@ class CheckType(GoStruct, frozen=True, gc=False):
     grpc: str = ""
     grpc_use_tls: bool = field(default=False, name="GRPCUseTLS")
     tls_skip_verify: bool = False
-    disable_redirects: Annotated[bool, Tag.AFTER_CONSUL_1_8] = False
+    disable_redirects: Annotated[bool, Capability.SCHEMA_1_16] = False
     """From Consul 1.9.17 (CVE-2022-29153)."""
-    tls_server_name: Annotated[str, Tag.AFTER_CONSUL_1_8] = ""
+    tls_server_name: Annotated[str, Capability.SCHEMA_1_16] = ""
     """The name that is sent as SNI and must be in the certificate."""
-    tcp_use_tls: Annotated[bool, Tag.AFTER_CONSUL_1_8] = field(default=False, name="TCPUseTLS")
-    udp: Annotated[str, Tag.AFTER_CONSUL_1_8] = ""
-    h2ping: Annotated[str, Tag.AFTER_CONSUL_1_8] = field(default="", name="H2PING")
-    h2ping_use_tls: Annotated[bool, Tag.AFTER_CONSUL_1_8] = field(default=True, name="H2PingUseTLS")
-    os_service: Annotated[str, Tag.AFTER_CONSUL_1_8] = field(default="", name="OSService")
-    failures_before_warning: Annotated[Int64, Tag.AFTER_CONSUL_1_8] = 0
+    tcp_use_tls: Annotated[bool, Capability.SCHEMA_1_16] = field(default=False, name="TCPUseTLS")
+    udp: Annotated[str, Capability.SCHEMA_1_16] = ""
+    h2ping: Annotated[str, Capability.SCHEMA_1_16] = field(default="", name="H2PING")
+    h2ping_use_tls: Annotated[bool, Capability.SCHEMA_1_16] = field(
+        default=True, name="H2PingUseTLS"
+    )
+    os_service: Annotated[str, Capability.SCHEMA_1_16] = field(default="", name="OSService")
+    failures_before_warning: Annotated[Int64, Capability.SCHEMA_1_16] = 0
     timeout_ns: Int64 = 0
     ttl_ns: Int64 = 0
     success_before_passing: Int64 = 0

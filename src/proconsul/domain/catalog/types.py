@@ -12,11 +12,12 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.codec.json_view import DurationString
-from proconsul.domain.fields import RAFT_INDEXES, Field, Kept, Tag, untagged, with_fields
+from proconsul.domain.fields import RAFT_INDEXES, Field, Kept, Later, Tag, untagged, with_fields
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
 
@@ -44,8 +45,6 @@ GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
 DIRECT, TRANSPARENT = "direct", "transparent"
 STRICT, PERMISSIVE = "strict", "permissive"
 OUTBOUND_PORT = 15001
-
-_LATER = Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
 
 
 def is_reserved_check(check_id: str, service_id: str) -> bool:
@@ -76,7 +75,7 @@ class Node(GoStruct, frozen=True, gc=False):
     meta: dict[str, str] | None = None
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
+    locality: Later[Locality] = UNSET
     peer_name: Kept[str] = UNSET
 
     def best_address(self, *, wan: bool) -> str:
@@ -132,8 +131,12 @@ class Upstream(GoStruct, frozen=True, gc=False):
     config: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     ingress_hosts: Annotated[list[str] | None, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER] = None
-    local_bind_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
-    local_bind_socket_mode: Annotated[str | UnsetType, _LATER] = UNSET
+    local_bind_socket_path: Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16] = (
+        UNSET
+    )
+    local_bind_socket_mode: Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16] = (
+        UNSET
+    )
     """The permissions of the socket's file, as an octal number."""
     destination_partition: Kept[str] = UNSET
     destination_peer: Kept[str] = UNSET
@@ -198,12 +201,12 @@ class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     upstreams: list[Upstream] | None = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
-    local_service_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
-    access_logs: Annotated[AccessLogs | UnsetType | None, _LATER | Tag.BY_VALUE] = UNSET
-    mode: Annotated[str | UnsetType, _LATER] = UNSET
-    transparent_proxy: Annotated[
-        TransparentProxyConfig | UnsetType | None, _LATER | Tag.BY_VALUE
+    local_service_socket_path: Annotated[
+        str | UnsetType, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16
     ] = UNSET
+    access_logs: Annotated[Later[AccessLogs], Tag.BY_VALUE] = UNSET
+    mode: Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16] = UNSET
+    transparent_proxy: Annotated[Later[TransparentProxyConfig], Tag.BY_VALUE] = UNSET
     mutual_tls_mode: Kept[str] = UNSET
     envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
 
@@ -259,11 +262,13 @@ class NodeService(GoStruct, frozen=True, gc=False):
     tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
     meta: Annotated[dict[str, str] | None, Tag.SIDECAR_INHERITS] = None
     port: Int64 = 0
-    ports: Annotated[list[ServicePort] | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16] = UNSET
+    ports: Annotated[
+        list[ServicePort] | UnsetType | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_22
+    ] = UNSET
     weights: Weights | None = None
     enable_tag_override: bool = False
-    socket_path: Annotated[str | UnsetType, _LATER] = UNSET
-    locality: Annotated[Locality | UnsetType | None, _LATER | Tag.SIDECAR_INHERITS] = UNSET
+    socket_path: Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16] = UNSET
+    locality: Annotated[Later[Locality], Tag.SIDECAR_INHERITS] = UNSET
     proxy: ConnectProxyConfig = ConnectProxyConfig()
     connect: Annotated[ServiceConnect, Tag.NO_TXN] = ServiceConnect()
     locally_registered_as_sidecar: Annotated[
@@ -396,17 +401,17 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
     alias_node: str = ""
     alias_service: str = ""
     ttl_ns: Int64 = 0
-    tls_server_name: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
-    disable_redirects: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
-    tcp_use_tls: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+    tls_server_name: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
+    disable_redirects: Annotated[bool | UnsetType, Capability.SCHEMA_1_16] = UNSET
+    tcp_use_tls: Annotated[bool | UnsetType, Capability.SCHEMA_1_16] = field(
         default=UNSET, name="TCPUseTLS"
     )
-    udp: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
-    h2ping: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = field(default=UNSET, name="H2PING")
-    h2ping_use_tls: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+    udp: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
+    h2ping: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = field(default=UNSET, name="H2PING")
+    h2ping_use_tls: Annotated[bool | UnsetType, Capability.SCHEMA_1_16] = field(
         default=UNSET, name="H2PingUseTLS"
     )
-    os_service: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+    os_service: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = field(
         default=UNSET, name="OSService"
     )
 
@@ -512,7 +517,7 @@ class RegisterRequest(WriteRequest, frozen=True, gc=False):
     skip_node_update: bool = False
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
+    locality: Later[Locality] = UNSET
     peer_name: Kept[str] = UNSET
 
     def changes_node(self, node: Node | None) -> bool:

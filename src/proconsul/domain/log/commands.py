@@ -12,6 +12,9 @@ from typing import Any
 
 from msgspec.structs import astuple, replace
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.rules import RuleSet
+from proconsul.compat.servers import Requirement, ServerSet
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.base import GoStruct, decode, is_byte_field, is_nil
@@ -22,7 +25,6 @@ from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
-from proconsul.domain.levels import Level
 from proconsul.domain.log.loose_fields import check_loose_fields
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
@@ -80,6 +82,11 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
     MessageType.RECORD: SystemMetadataEntry,
 }
+COMMAND_NEEDS: dict[int, Requirement] = {
+    MessageType.SYSTEM_METADATA: Requirement("system metadata", Capability.SYSTEM_METADATA),
+    MessageType.UPDATE_VIRTUAL_IP: Requirement("manual virtual IPs", Capability.VIRTUAL_IPS),
+}
+"""The commands that a leader proposes only if all servers have a capability."""
 
 
 def check_command(type_: MessageType, body: bytes) -> None:
@@ -101,17 +108,17 @@ def check_command(type_: MessageType, body: bytes) -> None:
         _check_for_consul(struct)
 
 
-def adapt_command(request: Any, *, has_current_rules: bool, level: Callable[[], Level]) -> Any:
-    """Returns a request in the form that has the same effect on all servers in Raft, of this `level`."""
+def adapt_command(request: Any, rules: RuleSet, servers: Callable[[], ServerSet]) -> Any:
+    """Returns a request in the form that has the same effect on all servers in Raft."""
     if isinstance(request, acl.ACLPolicyBatchSetRequest | acl.ACLPolicyBatchDeleteRequest):
-        is_current = has_current_rules or level() == Level.CONSUL_1_16
+        is_current = rules.has_read_only_policy or servers().need_current_rules()
         return builtin.with_rules(
             request, builtin.CURRENT_RULES if is_current else builtin.RULES_1_8
         )
     # The type of a token repeats its link to the management policy. Consul 1.16 drops it.
-    if isinstance(request, acl.ACLTokenBatchSetRequest) and level() == Level.CONSUL_1_16:
+    if isinstance(request, acl.ACLTokenBatchSetRequest) and servers().need_current_rules():
         return replace(request, tokens=[replace(token, type="") for token in request.tokens or ()])
-    if isinstance(request, acl.ACLTokenBootstrapRequest) and level() == Level.CONSUL_1_16:
+    if isinstance(request, acl.ACLTokenBootstrapRequest) and servers().need_current_rules():
         return replace(request, token=replace(request.token, type=""))
     return request
 

@@ -62,6 +62,8 @@ class MessageType(IntEnum):
     RESOURCE_OPERATION = 42
     UPDATE_VIRTUAL_IP = 43
     CENSUS = 44
+    GUARD = 63
+    """Our own (`domain.log.guard`). At this number, older builds tell the operator to upgrade."""
     SERVICE_INTENTIONS = 120
     """`CONFIG_ENTRY` for this kind, in the log only. Consul does not know the number, and skips it."""
     RECORD = 121

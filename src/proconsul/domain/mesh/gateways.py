@@ -8,6 +8,7 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.types import HealthCheck, Node, NodeService, ServiceName
 from proconsul.domain.fields import Tag
@@ -37,7 +38,7 @@ class GatewayService(GoStruct, frozen=True, gc=False):
     key_file: str = ""
     sni: str = ""
     from_wildcard: bool = False
-    service_kind: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    service_kind: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
     """`service` if it has instances, `destination` if `service-defaults` define it."""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from msgspec import UNSET, UnsetType, field
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.bounds import size_of
@@ -42,7 +43,7 @@ class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
     nearest_n: Int64 = 0
     datacenters: list[str] | None = None
     targets: Annotated[
-        list[QueryFailoverTarget] | UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
+        list[QueryFailoverTarget] | UnsetType | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16
     ] = UNSET
 
     @property

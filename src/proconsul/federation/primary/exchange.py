@@ -11,6 +11,7 @@ import logging
 from contextlib import suppress
 
 from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.domain.federation.promotion import RECONCILED, RolesRequest, RolesResponse
@@ -124,7 +125,9 @@ class RoleExchange:
                 await self.call(server, methods.FEDERATION_ROLES, request)
 
         servers = (server for name in router.datacenters() for server in router.servers(name))
-        await run_concurrently("notify", (notify(s.destination) for s in servers if s.is_proconsul))
+        await run_concurrently(
+            "notify", (notify(s.destination) for s in servers if s.has(Capability.ROLE_EXCHANGE))
+        )
 
     async def store(self) -> None:
         """Commits what this leader has learned. Beside Consul, the roles stay in memory only."""

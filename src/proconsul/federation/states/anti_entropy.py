@@ -22,6 +22,7 @@ from proconsul.domain.federation.states import (
     FederationState,
     FederationStateRequest,
 )
+from proconsul.domain.requirements import without_guarded_fields
 from proconsul.federation.states.ports import FederationServer
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.server.replication.replicator import token_hint
@@ -88,7 +89,8 @@ class FederationStateAntiEntropy:
         clock = asyncio.get_running_loop().time
         while True:
             published = self._published()
-            gateways = sort_gateways(self._server.local_gateways())
+            # All datacenters store this copy, whichever release they run.
+            gateways = without_guarded_fields(sort_gateways(self._server.local_gateways()))
             settled = published is not None and are_same(gateways, published.mesh_gateways or ())
             if settled:
                 sent = None  # If a restore in the primary takes it back, it is sent without delay.

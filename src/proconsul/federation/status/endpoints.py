@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.states import (
@@ -79,7 +80,7 @@ class ReportRelay:
         named = [server for server in known if request.node in {"", server.node}]
         if not named:
             raise DomainError(f"{UNKNOWN_SERVER} in {request.datacenter}")
-        reporting = [server.destination for server in named if server.is_proconsul]
+        reporting = [server.destination for server in named if server.has(Capability.REPORTS)]
         if not reporting:
             raise DomainError(f"{named[0].node} runs Consul {named[0].build}, and {CANNOT_REPORT}")
         return reporting[:CROSS_DC_SERVERS_MAX]

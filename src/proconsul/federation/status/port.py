@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.server_members import server_of
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import (
     FederationState,
@@ -163,7 +164,13 @@ class FederationPort:
             if meta is not None and is_own == (meta.name == meta.node):
                 status = member.status.name.lower()
                 found.append(
-                    WanServer(meta.node, meta.datacenter, meta.address, status, meta.is_proconsul)
+                    WanServer(
+                        meta.node,
+                        meta.datacenter,
+                        meta.address,
+                        status,
+                        meta.has(Capability.REPORTS),
+                    )
                 )
         return found
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import to_builtins
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.following import RETRY_S, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
@@ -41,7 +42,7 @@ async def _problems(server: Server, token: str) -> list[dict[str, Any]] | None:
     """Returns one row for each distinct reason, or None if the leader runs Consul and cannot report."""
     context, leader = server.context, server.routes.leader()
     meta = server.router.server_at(context.datacenter, leader.address) if leader else None
-    if meta is not None and not meta.is_proconsul:
+    if meta is not None and not meta.has(Capability.REPORTS):
         return None
     loops = replicators_of(server.subsystems)
     if server.is_leader:

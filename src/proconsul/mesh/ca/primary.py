@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.vault_config import VAULT
 from proconsul.mesh.ca.provider import CaError, CaProvider, root_row
-from proconsul.server.replication import fingerprint
+from proconsul.server.replication.fingerprint import FINGERPRINT
 
 if TYPE_CHECKING:
     from proconsul.mesh.ca.authority import CertificateAuthority
@@ -25,10 +25,11 @@ async def ensure_root(authority: CertificateAuthority) -> None:
     Raises `CaError` if a datacenter that has not changed its role lacks that key.
     """
     connect = authority.context.store.connect
+    has_followed = authority.context.store.metadata.get(FINGERPRINT).value is not None
     if authority.config and authority.config.provider == VAULT:
         # `vault_upkeep` does the rest, because a server must be able to lead without Vault.
-        if connect.provider_state(fingerprint.ROW_ID):
-            await authority.provider().delete_state(fingerprint.ROW_ID)
+        if has_followed:
+            await authority.context.put_record(FINGERPRINT, None)
         return
     provider = authority.provider()
     active = connect.active_root().value
@@ -38,7 +39,7 @@ async def ensure_root(authority: CertificateAuthority) -> None:
         await authority.set_roots([await root_row(provider.root_pem, provider.trust.cluster_id)])
         log.info("initialized primary datacenter CA with provider: provider=consul")
     elif active.root_cert.strip() != provider.root_pem.strip():
-        if authority.previous_signer() or connect.provider_state(fingerprint.ROW_ID):
+        if authority.previous_signer() or has_followed:
             await _take_over(authority, provider, active)
         else:
             await provider.make_root()  # the settings may contain it
@@ -47,8 +48,9 @@ async def ensure_root(authority: CertificateAuthority) -> None:
                 f'stored CA root "{active.id}" is not the active root: the key of the '
                 "active root is not in the state, restore a snapshot that has it"
             )
-    if connect.provider_state(fingerprint.ROW_ID):
-        await provider.delete_state(fingerprint.ROW_ID)  # it would be stale at the next demotion
+    if has_followed:
+        # It would be stale at the next demotion.
+        await authority.context.put_record(FINGERPRINT, None)
     if authority.previous_signer() is None:
         await provider.forget_previous()
 

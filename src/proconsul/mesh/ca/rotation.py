@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import astuple, replace
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.servers import ServerSet
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault
+from proconsul.domain.mesh.ca.vault_config import VAULT, auth_type, parse_vault
 from proconsul.mesh.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider, RekeyedProvider
 from proconsul.runtime.workers import load
 from proconsul.state.errors import StateError
@@ -48,8 +50,7 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
         settings = ca_config.parse(config.config)
         if config.provider == VAULT:
             parse_vault(config.config, needs_root=authority.is_primary)
-            if old.provider != VAULT and authority.context.has_consul_servers():
-                raise CaError("a server of Consul cannot use our keys in Vault: replace it first")
+            _require_vault_support(authority.context.raft_servers(), config, old)
             _refuse_new_key_type(authority, config)
         new = await authority.provider(config).prepared()
     except ProconsulError as error:
@@ -87,6 +88,21 @@ def _needs_new_key(before: CaProvider, new: CaProvider) -> bool:
     if new.config.private_key or new.config.key_type == before.config.key_type:
         return False
     return bool(new.signing_pem) and new.has_other_key_type()
+
+
+def _require_vault_support(
+    servers: ServerSet, config: ca.CAConfiguration, old: ca.CAConfiguration
+) -> None:
+    """Raises `CaError` if a server could not sign with these settings when it leads."""
+    problem = servers.refusal(Capability.VAULT_KEY_REFERENCES, "cannot use our keys in Vault")
+    if problem and old.provider == VAULT:
+        return  # Consul has its own provider for Vault
+    if not problem and (method := auth_type(config.config or {})) not in ("", "approle"):
+        problem = servers.refusal(
+            Capability.VAULT_AUTH_METHODS, f"cannot log in to Vault by {method}"
+        )
+    if problem:
+        raise CaError(problem)
 
 
 def _refuse_new_key_type(authority: CertificateAuthority, config: ca.CAConfiguration) -> None:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.domain.later_use import unstorable
 from proconsul.domain.mesh.config_entries.kinds import (
     LATER_KINDS,
     MESH,
@@ -16,8 +15,9 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.requirements import requirements
 from proconsul.mesh.config_entries.admission import check_permissive
-from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
+from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.reads import RequestError
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
             continue
         try:
             check_permissive(context.store, entry)
-            if problem := unstorable(entry, context.datacenter, context.level()):
+            if problem := context.raft_servers().unstorable(requirements(entry)):
                 raise RequestError(problem)
         except RequestError as error:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
@@ -58,8 +58,8 @@ def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
     Permissions for a service without HTTP are stored nevertheless, since they then deny.
     """
     try:
-        refuse_beside_consul(context, entry.KIND)
+        require_kind(context, entry.KIND)
         check_fit(context.store, entry)
     except RequestError as error:
         log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
-    return context.level() >= entry.LEVEL
+    return context.raft_servers().has(entry.NEEDS)

@@ -11,12 +11,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require
+from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
-from proconsul.domain.later_use import unsupported_fields_in
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -26,6 +25,7 @@ from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, to_delete
 from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.intentions.entries import for_consul
+from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,
@@ -40,7 +40,7 @@ from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
-    refuse_beside_consul,
+    require_kind,
     validate_entry,
 )
 from proconsul.mesh.config_entries.replication import replicator
@@ -120,14 +120,14 @@ class ConfigEntries:
             require_for_entries(store, other, authorizer.service_read)
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
-        """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
+        """Refuses entries that a server cannot read. Followers do so too, since that server may lead."""
         if reason := unsupported.KINDS.get(request.entry.KIND):
             raise RequestError(f"invalid config entry kind: {request.entry.KIND} - {reason}")
         for path in (*request.dropped, *unsupported_fields_in(request.entry)):
             reason = unsupported.explain_path(path) or "remove it"
             raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
         if self._context.config.identity.is_primary:
-            refuse_beside_consul(self._context, request.entry.KIND)
+            require_kind(self._context, request.entry.KIND)
         return request
 
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
@@ -171,7 +171,7 @@ class ConfigEntries:
     ) -> ce.ConfigEntryDeleteResponse:
         """Deletes an entry that we only store, so that it does not return on the way back to Consul."""
         call.authorizer.require("mesh:write")
-        if self._context.has_consul_servers():
+        if not self._context.raft_servers().has(Capability.OPAQUE_ENTRIES):
             raise RequestError(
                 f"only Consul updates what depends on {request.entry.kind} entries: let one of its "
                 "servers lead with `operator raft transfer-leader`, and try again"
@@ -242,7 +242,7 @@ class ConfigEntries:
             # While Consul 1.8 is a server here, secondaries copy the rows instead.
             is_migrated = store.intentions.is_migrated
             if c.SERVICE_INTENTIONS in kinds and (
-                is_migrated or self._context.level() >= Level.CONSUL_1_9
+                is_migrated or self._context.raft_servers().has(Capability.INTENTION_ENTRIES)
             ):
                 changed = store.intentions.stored()
                 index, watch = max(index, changed.index), watch.merged(changed.watch)

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import require
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_16
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -53,30 +54,29 @@ async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> A
     The log must also suit a server that joins later, which may be Consul 1.8 until intentions are migrated.
     Raises `StateError` if a server in Raft may have the entry, but would have to skip the command.
     """
-    level, kind = context.level(), request.entry.KIND
-    needed = c.ENTRY_TYPES.get(kind, request.entry).LEVEL
-    if Level.CONSUL_1_8 < level < needed and kind != c.SERVICE_FAILOVER:
+    servers, kind = context.raft_servers(), request.entry.KIND
+    needed = c.ENTRY_TYPES.get(kind, request.entry).NEEDS
+    older = servers.lacking(needed)
+    if older and servers.has(Capability.INTENTION_ENTRIES) and kind != c.SERVICE_FAILOVER:
         raise StateError(
-            f"proconsul cannot change {kind} entries beside a server of {level.label}: "
-            "let that server lead, or replace it"
+            f"proconsul cannot change {kind} entries beside a server of {older.release.label}: "
+            f"let that server lead, or {older.remedy}"
         )
-    if level is Level.PROCONSUL:
-        level = Level.CONSUL_1_16 if context.store.tables.intentions_migrated else Level.CONSUL_1_8
-    if level < needed:
+    joining = CONSUL_1_16 if context.store.tables.intentions_migrated else CONSUL_1_8
+    if older or (servers.has(Capability.OWN_KINDS) and not joining.has(needed)):
         return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
     return await context.apply(MessageType.CONFIG_ENTRY, request)
 
 
-def refuse_beside_consul(context: ServerContext, kind: str) -> None:
+def require_kind(context: ServerContext, kind: str) -> None:
     """Raises `RequestError` if a server of this datacenter could not read entries of this kind."""
-    if kind in c.LATER_KINDS and (level := context.level()) < c.ENTRY_TYPES[kind].LEVEL:
-        is_intentions = kind == c.SERVICE_INTENTIONS
-        raise RequestError(
-            f"{kind}{'' if is_intentions else ' entries'} are refused, because a server of datacenter "
-            f"{context.datacenter} runs {level.label}, which cannot read them, or is missing in gossip. "
-            "Replace or remove the servers without the tag proconsul in `members -detailed`"
-            + (". Until then, use `intention create`" if is_intentions else "")
-        )
+    needed = c.ENTRY_TYPES[kind].NEEDS if kind in c.LATER_KINDS else None
+    if needed and (problem := context.raft_servers().refusal(needed, "cannot read them")):
+        if kind == c.SERVICE_INTENTIONS:
+            raise RequestError(
+                f"{kind} are refused, because {problem}. Until then, use `intention create`"
+            )
+        raise RequestError(f"{kind} entries are refused, because {problem}")
 
 
 def check_fit(store: Store, entry: c.ConfigEntry) -> None:
@@ -174,9 +174,9 @@ async def change_source(
         check_fit(context.store, request.entry)
     await context.settled(MessageType.SERVICE_INTENTIONS, request)
     if new is not None:
-        refuse_beside_consul(context, c.SERVICE_INTENTIONS)
+        require_kind(context, c.SERVICE_INTENTIONS)
     if (
-        Level.CONSUL_1_8 < context.level() < Level.PROCONSUL
+        not context.raft_servers().has(Capability.LEGACY_INTENTIONS)
         and not context.store.intentions.is_migrated
     ):
         raise RequestError("the intentions are being migrated to config entries: try again")

@@ -12,7 +12,6 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.domain.later_use import unsupported_fields_in
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -22,6 +21,7 @@ from proconsul.domain.mesh.config_entries.messages import (
 )
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.config_entries.transition import EntryOperation, content, key_of, plan
 from proconsul.rpc import methods
@@ -123,10 +123,9 @@ class ConfigEntryReplica:
     async def _apply(self, operations: Sequence[EntryOperation], progress: RoundProgress) -> None:
         for op, entry in operations:
             request = ConfigEntryRequest(op, self._context.datacenter, entry)
-            if op != c.DELETE and (level := self._context.level()) < entry.LEVEL:
-                raise StateError(
-                    f"a server of this datacenter runs {level.label}, which cannot read this kind"
-                )
+            problem = self._context.raft_servers().refusal(entry.NEEDS, "cannot read this kind")
+            if problem and op != c.DELETE:
+                raise StateError(problem)
             await commit_entry(self._context, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])

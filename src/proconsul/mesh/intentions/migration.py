@@ -17,8 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.cluster.versions import needs_intention_entries
-from proconsul.domain.levels import Level
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -43,7 +42,7 @@ _WRITES_IN_FLIGHT_MAX = 64
 async def migrate(context: ServerContext) -> None:
     """Does nothing if it is done, or beside Consul 1.8. Raises Raft's errors, and can then be repeated."""
     intentions = context.store.intentions
-    if intentions.is_migrated or context.level() < Level.CONSUL_1_9:
+    if intentions.is_migrated or not context.raft_servers().has(Capability.INTENTION_ENTRIES):
         return
     async with context.shared_writes.paused():
         if context.store.tables.intentions_migrated:
@@ -79,7 +78,8 @@ async def _spell_out_protocols(context: ServerContext) -> None:
 
 async def migrate_for(context: ServerContext, servers: Iterable[ServerMeta]) -> None:
     """Migrates the primary datacenter if one of these servers needs it. Raises Raft's errors."""
-    if context.config.identity.is_primary and any(map(needs_intention_entries, servers)):
+    is_needed = not all(server.has(Capability.LEGACY_INTENTIONS) for server in servers)
+    if is_needed and context.config.identity.is_primary:
         await migrate(context)
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from msgspec import UNSET, Raw
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.log.messages import MessageType
@@ -142,12 +143,13 @@ class IntentionReplica:
                 "none are copied: they have no ID"
             )
         if rows.is_migrated or (
-            context.has_consul_servers() and context.store.tables.intention_entries()
+            not context.raft_servers().has(Capability.MIXED_INTENTIONS)
+            and context.store.tables.intention_entries()
         ):
             await migrate(context)
         if was_migrated := context.store.intentions.is_migrated:
             wanted = Stored([], list(as_entries(*wanted)))
-        elif wanted.entries and context.has_consul_servers():
+        elif wanted.entries and not context.raft_servers().has(Capability.MIXED_INTENTIONS):
             wanted = Stored(as_rows(*wanted), [])
         local = context.store.intentions.stored().value
         gone, changed = difference(local.entries, map(self._over_local, wanted.entries))

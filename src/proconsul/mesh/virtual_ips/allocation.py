@@ -13,6 +13,7 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     TERMINATING_GATEWAY,
@@ -24,7 +25,6 @@ from proconsul.domain.catalog.types import (
     mesh_name,
 )
 from proconsul.domain.kv.txn import TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -63,8 +63,9 @@ async def enable(context: ServerContext) -> None:
     """
     store = context.store
     missing = [flag for flag in _FLAGS if not store.tables.has_flag(flag)]
-    if missing and (level := context.level()) < Level.CONSUL_1_16:
-        raise RequestError(f"virtual IPs cannot be turned on beside {level.label}: replace it")
+    problem = context.raft_servers().refusal(Capability.VIRTUAL_IPS, "cannot allocate virtual IPs")
+    if missing and problem:
+        raise RequestError(problem)
     for flag in missing:
         await context.set_metadata(flag, "true")
 
@@ -77,10 +78,10 @@ async def run(context: ServerContext) -> None:
         watches = [store.catalog.version().watch, store.virtual_ips_version().watch, entries.watch]
         former = store.metadata.get(_FORMER_TABLE).value
         is_used = bool(former) or _uses_transparent_mode(store.tables)
-        level = context.level()
-        if level == Level.CONSUL_1_16 or (is_used and level == Level.PROCONSUL):
+        servers = context.raft_servers()
+        if servers.need_current_rules() or (is_used and servers.has(Capability.VIRTUAL_IPS)):
             await enable(context)
-        if is_used and store.tables.has_current_rules:
+        if is_used and store.tables.rules.allocates_virtual_ips:
             _, intentions, watch = await run_steps(store.intentions.all())
             watches.append(watch)
             await reserve(context, mesh_services(store.tables, intentions))
@@ -89,7 +90,7 @@ async def run(context: ServerContext) -> None:
                     await assign_manual(context, row.service, row.manual)
                 await context.update_record(_FORMER_TABLE, lambda _: None)
         # No watch reports that an old server has left Raft.
-        await next_change(watches, 5.0 if level < Level.CONSUL_1_16 else None)
+        await next_change(watches, None if servers.has(Capability.VIRTUAL_IPS) else 5.0)
         await asyncio.sleep(BATCH_S)
 
 
@@ -115,9 +116,7 @@ async def reserve(context: ServerContext, services: Iterable[str]) -> None:
 async def assign_manual(
     context: ServerContext, service: str, addresses: list[str] | None
 ) -> v.ManualVIPsResponse:
-    """Replaces a service's manual addresses. Raises `RequestError` if a server in Raft is too old."""
-    if (level := context.level()) < Level.CONSUL_1_16:
-        raise RequestError(f"{level.label} cannot store manual virtual IPs: replace that server")
+    """Replaces a service's manual addresses. Raises `StateError` if a server in Raft is too old."""
     command = v.ServiceVirtualIP(v.AddressOwner(ServiceName(service)), manual_ips=addresses)
     response: v.ManualVIPsResponse = await context.apply(
         MessageType.UPDATE_VIRTUAL_IP, command, may_ignore=True

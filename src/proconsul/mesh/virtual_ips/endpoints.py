@@ -11,7 +11,6 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams, resolve
@@ -58,7 +57,7 @@ class VirtualIPs:
         if row := addresses_of(t, name):
             return row.address if call.authorizer.service_read(_spelling(t, row)) else ""
         # Until allocation is on, no proxy routes by these addresses, so one serves for all.
-        is_in_mesh = go_lower(name) in t.connect_names and not t.has_current_rules
+        is_in_mesh = go_lower(name) in t.connect_names and not t.rules.allocates_virtual_ips
         return UNALLOCATED if is_in_mesh and call.authorizer.service_read(name) else ""
 
     async def upstreams(
@@ -165,7 +164,7 @@ def virtual_ips(context: ServerContext) -> Subsystem:
     addresses = VirtualIPs(context)
 
     async def enable_for_consul(_: ServerMeta) -> None:
-        if context.level() is Level.CONSUL_1_16:
+        if context.raft_servers().need_current_rules():
             await allocation.enable(context)
 
     return Subsystem(

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.cluster.versions import serves_views
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.subscriptions import UNSUPPORTED, ChannelEvents, ChannelRequest
 from proconsul.domain.errors import NoServersError
@@ -48,7 +48,7 @@ class ViewRoute:
         server = (self._leader if is_local else None) or self._router.find_route(self._datacenter)
         if server is None:
             raise NoServersError
-        if not serves_views(server):
+        if not server.has(Capability.VIEWS):
             raise RemoteError(UNSUPPORTED)
         try:
             body = await self._pool.rpc(server.destination, method.name, encode(request), deadline)
@@ -77,5 +77,6 @@ class ViewRoute:
         if not leader or self._members() > MEMBERS_MAX:
             self._leader = None
         elif self._leader is None or self._leader.node != leader:
-            servers = filter(serves_views, self._router.servers(self._datacenter))
+            known = self._router.servers(self._datacenter)
+            servers = (server for server in known if server.has(Capability.VIEWS))
             self._leader = next((server for server in servers if server.node == leader), None)

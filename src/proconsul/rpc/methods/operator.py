@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
+
 from proconsul.domain import options as o
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import states as f
@@ -16,6 +18,8 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     last_contact: str = ""
     last_term: int = 0
     last_index: int = 0
+    capabilities: str | UnsetType = UNSET
+    """Our own field, in the form of the Serf tag."""
 
 
 # fmt: off

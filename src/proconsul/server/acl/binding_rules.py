@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -71,15 +72,12 @@ class BindingRules:
             raise RequestError(f"invalid Binding Rule: Selector is invalid: {error}") from None
         if problem := _target_problem(rule, blank):
             raise RequestError(f"Invalid Binding Rule: {problem}")
-        if (
-            rule.bind_type in (bindings.POLICY, bindings.TEMPLATE)
-            and self._context.has_consul_servers()
-        ):
-            raise RequestError(
-                f"{self._context.datacenter} has a server of {self._context.level().label}, which "
-                f"fails logins with the BindType {rule.bind_type}: bind a role, or "
-                "replace that server with proconsul"
-            )
+        if rule.bind_type in (bindings.POLICY, bindings.TEMPLATE):
+            failure = f"fails logins with the BindType {rule.bind_type}"
+            if problem := self._context.raft_servers().refusal(
+                Capability.TEMPLATED_POLICIES, failure
+            ):
+                raise RequestError(f"{problem}, or bind a role")
         if rule.bind_type == bindings.POLICY:
             await store_if_linked(self._system, [t.ACLLink(name=rule.bind_name)])
         command = r.ACLBindingRuleBatchSetRequest([rule])

@@ -14,17 +14,17 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.replication.fingerprint import ROW_ID, federation_fingerprint
+from proconsul.server.replication.fingerprint import FINGERPRINT, federation_fingerprint
 from proconsul.server.replication.replicator import Replicator
 from proconsul.server.subsystem import Work
 from proconsul.state.errors import StateError
@@ -47,10 +47,8 @@ async def initialize(system: AclSystem) -> None:
     """Write what every ACL system has. Raises `ProconsulError`."""
     if not system.settings.enabled:
         return
-    if (
-        system.context.store.metadata.row(SERVER_TOKEN).value
-        and system.context.level() > Level.CONSUL_1_8
-    ):
+    has_token = system.context.store.metadata.row(SERVER_TOKEN).value
+    if has_token and system.context.raft_servers().has(Capability.SYSTEM_METADATA):
         # As in Consul, each leader replaces it, so that the one in a backup is soon worthless.
         await system.context.set_metadata(SERVER_TOKEN, str(uuid.uuid4()))
     if not system.is_primary:
@@ -165,7 +163,7 @@ async def _inherit_bootstrap(system: AclSystem) -> None:
     if not system.rows.can_bootstrap()[0] or anonymous is None:
         return
     created_ns = federation_fingerprint(store).acls_created_ns
-    has_followed = created_ns and store.connect.provider_state(ROW_ID)
+    has_followed = created_ns and store.metadata.get(FINGERPRINT).value
     if has_followed or created_ns < system.context.roles.current.latest.at_ns:
         # The command needs a token. This one stays as it is.
         await system.context.apply(MessageType.ACL_BOOTSTRAP, r.ACLTokenBootstrapRequest(anonymous))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -44,7 +45,8 @@ class Policies:
         call.authorizer.require("acl:read")
 
         def build(stubs: list[t.ACLPolicyListStub]) -> r.ACLPolicyListResponse:
-            is_wanted = request.include_unstored and not self._context.has_consul_servers()
+            is_known = self._context.raft_servers().has(Capability.IMPLICIT_READ_ONLY_POLICY)
+            is_wanted = request.include_unstored and is_known
             if is_wanted and stubs and all(stub.id != READ_ONLY.id for stub in stubs):
                 stubs.insert(1, t.stub_of(READ_ONLY, t.ACLPolicyListStub))  # sorted by ID
             return r.ACLPolicyListResponse(policies=stubs or None)

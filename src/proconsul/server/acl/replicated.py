@@ -13,11 +13,11 @@ from typing import Any, Protocol, TypeVar
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PERMISSION_DENIED
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
@@ -252,14 +252,15 @@ class ReplicatedTokens:
 def _storable(context: ServerContext, rows: Sequence[Owner]) -> list[Owner]:
     """Drops the fields that a Consul in Raft lacks. Refusing them would hold up all other changes."""
     has_rules = any(getattr(row, "rules", "") for row in rows)
-    if has_rules and Level.CONSUL_1_8 < context.level() < Level.PROCONSUL:
+    if has_rules and not context.raft_servers().has(Capability.LEGACY_ACLS):
         log.warning(
             "The rules of legacy tokens have no effect beside today's Consul. Give them policies"
         )
         rows = [
             replace(row, rules="", type="") if getattr(row, "rules", "") else row for row in rows
         ]
-    if not any(row.templated_policies for row in rows) or not context.has_consul_servers():
+    has_templates = any(row.templated_policies for row in rows)
+    if not has_templates or context.raft_servers().has(Capability.TEMPLATED_POLICIES):
         return list(rows)
     log.warning(
         "Templated policies of the primary have no effect here, because a server of Consul cannot store "

@@ -1,6 +1,6 @@
-"""Decides whether our servers and Consul's may share a quorum (ADR 25).
+"""Decides whether servers of different releases may share a quorum (ADR 25, ADR 35).
 
-Our leader checks a server of Consul before it adds it. Consul's leader adds anybody, so our servers check for
+Our leader checks an older server before it adds it. Consul's leader adds anybody, so our servers check for
 themselves. A voter never withdraws, because that could cost the quorum.
 """
 
@@ -11,8 +11,9 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.cluster.versions import level_of, may_vote
-from proconsul.domain.levels import Level
+from proconsul.cluster.versions import may_vote
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
@@ -23,6 +24,7 @@ from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.server.subsystem import Subsystem
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
+from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.util.errors import ProconsulError
 from proconsul.util.unsupported import PEERING_REMEDY
 from proconsul.wire.raft import RaftPeer
@@ -41,16 +43,15 @@ async def admit(
     server: ServerMeta,
     add: Callable[[ServerMeta], Awaitable[None]],
 ) -> None:
-    """Calls `add`, unless a new server of Consul could not share the state. Raises Raft's errors."""
-    level, store = level_of(server), context.store
-    if level is Level.PROCONSUL or any(
+    """Calls `add`, unless a new server of another release could not share the state. Raises Raft's errors."""
+    if server.release is THIS_BUILD or any(
         peer.id == server.id for peer in raft.configuration()[0].servers
     ):
         await add(server)
         return
     if not await _fits(context, server):
         return
-    context.joining_level = level
+    context.replicas.joining = server
     try:
         await context.barrier()  # for the writes that were proposed during the first check
         if not await _fits(context, server):
@@ -58,10 +59,10 @@ async def admit(
         for subsystem in subsystems:
             if subsystem.before_consul_joins is not None:
                 await subsystem.before_consul_joins(server)
-        if _has_own_entries(context):
-            # The last snapshot may have what was deleted since, and Consul skips our own log entries.
+        if context.store.tables.needed or _has_own_entries(context):
+            # The last snapshot may have what was deleted since, and the server lacks some log entries.
             await raft.snapshot(keep_trailing=False)
-        if store.metadata.has_records():
+        if context.store.metadata.has_records() and not server.has(Capability.RECORDS):
             log.warning(
                 "Server %s runs Consul, which keeps but ignores invitations, the agents' CA, and promotions "
                 "and removals of datacenters. They have no effect while it leads",
@@ -69,12 +70,14 @@ async def admit(
             )
         await add(server)
     finally:
-        context.joining_level = Level.PROCONSUL
+        context.replicas.joining = None
 
 
 def _has_own_entries(context: ServerContext) -> bool:
     store = context.store
-    return store.config_entries.had_later_kinds() or bool(store.metadata.last_write())
+    return store.config_entries.had_later_kinds() or bool(
+        store.metadata.last_write() or store.tables.max_index(GUARDED_COMMANDS)
+    )
 
 
 class Replacements:
@@ -100,7 +103,7 @@ class Replacements:
         """Call this for each server in gossip, even a failed one. Raises `ProconsulError`."""
         self.note(server)
         if not server.is_proconsul and self._ours.get(server.id) == server.name:
-            if level_of(server) > Level.CONSUL_1_8 or _has_own_entries(self._context):
+            if server.has(Capability.SYSTEM_METADATA) or _has_own_entries(self._context):
                 await self._remove(server)
             del self._ours[server.id]
 
@@ -115,12 +118,12 @@ class Replacements:
 
 
 async def _fits(context: ServerContext, server: ServerMeta) -> bool:
-    if found := await run_steps(unshareable(context.store.tables, level_of(server))):
-        remedy = "Remove that, or replace the server with proconsul"
+    if found := await run_steps(unshareable(context.store.tables, server.release)):
+        has_peering = not server.is_proconsul and peerings.active(context.store.tables)
         log.error(
-            "Server %s runs Consul %s, with which we cannot share %s. It is not added to Raft. %s",
-            server.name, server.build, found,
-            PEERING_REMEDY if peerings.active(context.store.tables) else remedy,
+            "Server %s runs %s, with which we cannot share %s. It is not added to Raft. %s",
+            server.name, server.release.label if server.is_proconsul else f"Consul {server.build}", found,
+            PEERING_REMEDY if has_peering else f"Remove that, or {server.replica.remedy}",
         )  # fmt: skip
     return not found
 

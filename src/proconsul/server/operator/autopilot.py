@@ -154,6 +154,7 @@ class Autopilot:
         async def ask(meta: ServerMeta) -> None:
             try:
                 found[meta.id] = await self._stats(meta, deadline)
+                self._context.replicas.note_report(meta.id, found[meta.id].capabilities or "")
             except (ProconsulError, TimeoutError) as error:
                 level = logging.WARNING if self._context.is_leader else logging.DEBUG
                 log.log(level, "error getting server health from %s: %s", meta.name, error)

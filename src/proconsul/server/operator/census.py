@@ -8,6 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import prepared
 from proconsul.domain.enrolment import held_certificates as held
@@ -65,7 +66,7 @@ class CertificateCensus:
         def refuse_for_consul(request: DCSpecificRequest) -> DCSpecificRequest:
             """Answers in place of a datacenter of Consul, which would log an error for each call."""
             servers = router.servers(request.datacenter)
-            if servers and not any(server.is_proconsul for server in servers):
+            if servers and not any(server.has(Capability.REPORTS) for server in servers):
                 raise UnknownMethod("rpc: can't find method Internal.Certificates")
             return request
 

@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
+from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.servers import Replica
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
@@ -26,6 +28,7 @@ from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import WorkerPool, load
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
+from proconsul.state.tables import Tables
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from proconsul.util.unsupported import PEERING_REMEDY
@@ -216,15 +219,19 @@ class Snapshots:
             raise failure
 
     async def _check(self, state: BinaryIO, *, force: bool) -> None:
-        """Refuses a snapshot that Consul's servers could not share, or that needs `force`."""
-        level, is_shared = self._context.level(), self._context.has_consul_servers()
+        """Refuses a snapshot that a server in Raft could not share, or that needs `force`."""
+        older = [
+            server
+            for server in self._context.raft_servers().replicas
+            if server.release is not THIS_BUILD
+        ]
 
         def search() -> tuple[str, list[Ineffective]]:
             state.seek(0)
             tables, ineffective = examine(iter(lambda: state.read(READ_BYTES), b""))
-            return run_to_completion(unshareable(tables, level)) if is_shared else "", ineffective
+            return _obstacle(tables, older), ineffective
 
-        if force and not is_shared:
+        if force and not older:
             log.warning("restoring a snapshot without checking it for unsupported features")
             return
         try:
@@ -232,10 +239,7 @@ class Snapshots:
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
         if found:
-            raise _failed(
-                f"the snapshot has {found}, which cannot be restored while this datacenter has servers "
-                f"of {level.label}: replace them with proconsul first"
-            )
+            raise _failed(found)
         if ineffective and not force:
             features = "".join(
                 f"{feature} ({entries[0]!r:.200}, {len(entries)} in all). "
@@ -287,6 +291,18 @@ class Snapshots:
         except LeadershipLost as error:
             return failure or DomainError(str(error))
         return failure
+
+
+def _obstacle(tables: Tables, servers: list[Replica]) -> str:
+    """Returns the error if one of these servers cannot restore this state, or ""."""
+    for release, server in {server.release: server for server in servers}.items():
+        missing = tables.needed & ~release.capabilities
+        if found := run_to_completion(unshareable(tables, release)) or ", ".join(missing.names):
+            return (
+                f"the snapshot has {found}, which cannot be restored while this datacenter has servers "
+                f"of {release.label}: first {server.remedy}"
+            )
+    return ""
 
 
 def _temporary_file(directory: str | None = None) -> BinaryIO:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain import options as o
 from proconsul.domain.operator import types as op
 from proconsul.raft.node import RaftNode
@@ -72,6 +73,7 @@ class RaftViews:
             last_index=raft.last_index,
             # Autopilot promotes only the servers that are in the leader's term.
             last_term=0 if raft.abstains or self._declines_vote() else raft.last_term,
+            capabilities=THIS_BUILD.capabilities.to_tag(),
         )
 
 

@@ -15,10 +15,11 @@ from msgspec import Struct
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
-from proconsul.domain.base import bytes_of, prepared
+from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import ACL_DISABLED, CONNECT_DISABLED
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.system_metadata import Record
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, QueryT, ResponseT
@@ -27,8 +28,6 @@ from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time
 
-ROW_ID = "proconsul:primary-fingerprint"
-"""The fingerprint is a row among the CA provider's states, which Consul stores without interpreting it."""
 _ROOTS_MAX = 128
 
 
@@ -73,16 +72,15 @@ class Fingerprint(Struct, frozen=True):
             () if seen.is_strong else seen.fallback_ids,
         )
 
-    def command(self) -> ca.CARequest:
-        """Returns the Raft command that stores this fingerprint."""
-        row = ca.CAConsulProviderState(id=ROW_ID, root_cert=msgspec.json.encode(self).decode())
-        return ca.CARequest(op=ca.CA_SET_PROVIDER_STATE, provider_state=row)
+
+FINGERPRINT = Record("primary-fingerprint", Fingerprint, is_portable=True)
+"""The cluster that a secondary follows."""
 
 
 def stored_fingerprint(store: Store) -> Fingerprint:
     """Returns the cluster that this datacenter follows. Until one is stored, its own data identify it."""
-    if row := store.connect.provider_state(ROW_ID):
-        return msgspec.json.decode(row.root_cert, type=prepared(Fingerprint))
+    if stored := store.metadata.get(FINGERPRINT).value:
+        return stored
     if active := store.connect.active_root().value:
         return Fingerprint(active.external_trust_domain.split(".")[0], (active.id,))
     anonymous = store.acl.token_by_secret(ANONYMOUS_SECRET).value
@@ -92,7 +90,7 @@ def stored_fingerprint(store: Store) -> Fingerprint:
 def federation_fingerprint(store: Store) -> Fingerprint:
     """Returns the part of the fingerprint that a promotion keeps. It replaces the roots and the servers."""
     known = stored_fingerprint(store)
-    if store.connect.provider_state(ROW_ID):
+    if store.metadata.get(FINGERPRINT).value:
         return Fingerprint(known.cluster_id, acls_created_ns=known.acls_created_ns)
     anonymous = store.acl.token_by_secret(ANONYMOUS_SECRET).value
     return Fingerprint(known.cluster_id, acls_created_ns=_created_ns(anonymous))

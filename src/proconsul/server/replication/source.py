@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.domain.log.messages import MessageType
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.replication.fingerprint import (
+    FINGERPRINT,
     Fingerprint,
     federation_fingerprint,
     fetch_fingerprint,
@@ -69,9 +69,7 @@ class Primary:
         attempt = context.roles.current.latest, context.store.connect.roots().watch.generation
         async with self._storing:
             if attempt != self._expected:
-                await context.apply(
-                    MessageType.CONNECT_CA, federation_fingerprint(context.store).command()
-                )
+                await context.put_record(FINGERPRINT, federation_fingerprint(context.store))
                 self._expected = attempt
 
     async def check(self, token: str, filtered_by: FilteredResource | None = None) -> object:
@@ -101,7 +99,7 @@ class Primary:
                 if reason:
                     raise ForeignPrimaryError(self.datacenter, reason)
                 if (updated := known.updated(seen)) != known:
-                    await context.apply(MessageType.CONNECT_CA, updated.command())
+                    await context.put_record(FINGERPRINT, updated)
                 return self._epoch
 
     async def follow(self) -> bool:
@@ -113,7 +111,7 @@ class Primary:
             if not (reason := known.mismatch(seen)):
                 return False
             self._epoch += 1
-            await context.apply(MessageType.CONNECT_CA, Fingerprint().updated(seen).command())
+            await context.put_record(FINGERPRINT, Fingerprint().updated(seen))
         log.warning("an operator accepted another cluster as %s: %s", self.datacenter, reason)
         context.primary_appeared.fire()
         return True

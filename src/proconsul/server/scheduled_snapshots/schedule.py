@@ -6,19 +6,17 @@ import asyncio
 import logging
 from contextlib import suppress
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
-from proconsul.domain.base import prepared
-from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.scheduled_snapshots import (
     SavedSnapshot,
     SnapshotSchedule,
     SnapshotsReport,
 )
+from proconsul.domain.system_metadata import Record
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
@@ -29,8 +27,6 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.server.snapshot")
 
-ROW_ID = "proconsul:scheduled-snapshots"
-"""A row among the CA provider's states. Unlike system metadata, every version of Consul can store it."""
 CHECK_S = 5.0
 """How often the leader looks at the wall clock, which may jump."""
 RETRY_S_MIN, RETRY_S_MAX = 10.0, 300.0
@@ -59,6 +55,10 @@ class ScheduleState(Struct, frozen=True):
         if has_moved or self.is_restored or self.taken_s > now_s + CLOCK_SKEW_S:
             return 0.0
         return max(self.taken_s + schedule.interval_s - now_s, 0.0)
+
+
+SCHEDULE_STATE = Record("scheduled-snapshots", ScheduleState, is_portable=True)
+"""It is portable, because backups matter most during a migration from Consul."""
 
 
 class ScheduledSnapshots:
@@ -125,13 +125,10 @@ class ScheduledSnapshots:
         return self._state if self._term == self._raft.stats()["term"] else self._stored()
 
     def _stored(self) -> ScheduleState:
-        if row := self._context.store.connect.provider_state(ROW_ID):
-            with suppress(msgspec.DecodeError):
-                state: ScheduleState = msgspec.json.decode(
-                    row.root_cert, type=prepared(ScheduleState)
-                )
-                if state.servers & self._servers():
-                    return state
+        with suppress(DomainError):
+            state = self._context.store.metadata.get(SCHEDULE_STATE).value
+            if state and state.servers & self._servers():
+                return state
         return ScheduleState()
 
     async def _lead(self) -> None:
@@ -160,11 +157,8 @@ class ScheduledSnapshots:
         if self._state == self._stored():
             return
         self.measure()
-        value = msgspec.json.encode(self._state).decode()
-        row = ca.CAConsulProviderState(id=ROW_ID, root_cert=value)
-        request = ca.CARequest(op=ca.CA_SET_PROVIDER_STATE, provider_state=row)
         try:
-            await self._context.apply(MessageType.CONNECT_CA, request)
+            await self._context.put_record(SCHEDULE_STATE, self._state)
         except (ProconsulError, TimeoutError) as error:
             log.warning("failed to replicate the state of scheduled snapshots: %s", error)
 

@@ -51,7 +51,7 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         if service is None:
             raise StateError(MISSING_SERVICE)
         check = replace(check, service_name=service.service, service_tags=service.tags)
-    if existing is not None and t.has_current_rules and _is_unchanged(t, existing, check):
+    if existing is not None and t.rules.skips_unchanged_rows and _is_unchanged(t, existing, check):
         return  # Consul 1.8 writes the row anyway
     modified = existing is None or not existing.is_same(check)
     if modified:
@@ -161,7 +161,7 @@ def refuse_misspelled(tx: Transaction) -> None:
 
     It looks up the deleted instance for an event, unless the whole node has changed (`catalog_events.go`).
     """
-    for check in tx.misspelled if tx.t.has_current_rules else ():
+    for check in tx.misspelled if tx.t.rules.refuses_misspelled_checks else ():
         node = go_lower(check.node)
         has_changed = node not in tx.t.nodes or ("raised-services", node) in tx.touched
         if not has_changed and tx.t.service(node, check.service_id) is None:

@@ -41,7 +41,7 @@ def restore_indexes(tx: Transaction, rows: dict[str, int]) -> None:
 def for_snapshot(t: Tables, rows: dict[str, int]) -> Iterator[tuple[str, int]]:
     """Returns the index table as Consul reads it. `rows` are the local indexes. Later writes do not show."""
     catalogs = [(peer, of.index.copy(), of.node_keys.part()) for peer, of in t.imported.items()]
-    if not t.has_current_rules:
+    if not t.rules.prefixes_indexes_by_peer:
         return _with_peers(rows.copy(), catalogs)
     return _with_peers({}, [(_LOCAL_PEER, rows, t.node_keys.part()), *catalogs])
 

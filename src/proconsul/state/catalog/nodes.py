@@ -108,7 +108,9 @@ def ensure_node(tx: Transaction, node: Node) -> None:
         )
         if compared.is_same(existing):
             return
-        if t.has_current_rules and replace(compared, locality=existing.locality).is_same(existing):
+        if t.rules.ignores_locality_changes and replace(
+            compared, locality=existing.locality
+        ).is_same(existing):
             node = replace(existing, locality=node.locality)  # Consul drops this change (ADR 26)
         else:
             node = replace(node, create_index=existing.create_index, modify_index=tx.index)
@@ -137,7 +139,7 @@ def node_by_id(t: Tables, node_id: str) -> Node | None:
     """
     if problem := wrong_uuid(node_id):
         digits = node_id.lower().replace("-", "", 4)
-        if t.has_current_rules and re.fullmatch("([0-9a-f]{2})*", digits):
+        if t.rules.finds_nodes_by_id_prefix and re.fullmatch("([0-9a-f]{2})*", digits):
             found = (key for key in t.node_ids if key.replace("-", "").startswith(digits))
             return t.nodes.get(t.node_ids.get(min(found, default=""), ""))
         raise StateError(f"node lookup by ID failed, wrong UUID: {problem} for '{node_id}'")

@@ -52,7 +52,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
         )
     if go_lower(node) not in tx.t.nodes:
         raise StateError(MISSING_NODE)
-    if not (tx.preserve or tx.t.has_current_rules):
+    if not (tx.preserve or tx.t.rules.validates_keys_on_lookup):
         require_key(service.id, "service")
     gateways.service_written(tx, service)
     weights = service.weights
@@ -82,13 +82,13 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
 def is_unchanged(t: Tables, old: NodeService, new: NodeService) -> bool:
     """Returns True if a write would change nothing. Consul 1.16 tells nil from empty in its later fields."""
     return old.is_same(new) and deep_equal(
-        [old.proxy, old.connect], [new.proxy, new.connect], is_exact=t.has_current_rules
+        [old.proxy, old.connect], [new.proxy, new.connect], is_exact=t.rules.tells_nil_from_empty
     )
 
 
 def _consul_misses(t: Tables, old: NodeService, new: NodeService) -> bool:
     """Returns True for a change that Consul 1.16 drops. We store it under the same modify index (ADR 26)."""
-    return t.has_current_rules and is_unchanged(
+    return t.rules.ignores_locality_changes and is_unchanged(
         t, old, replace(new, socket_path=old.socket_path, locality=old.locality)
     )
 
@@ -144,7 +144,7 @@ def _put(tx: Transaction, node: str, row: NodeService) -> None:
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key[0]))
     raise_service(tx, row.service, row.kind, row.modify_index if tx.preserve else tx.index)
-    if tx.t.has_current_rules:
+    if tx.t.rules.services_raise_node_index:
         tx.raise_to(NODES, tx.index)
 
 
@@ -161,7 +161,7 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         tx.ungroup(t.node_spellings, node, service_id)
         _unlink_service(tx, (node, service_id), row)
         affected[row.service, row.kind] = None
-        if t.has_current_rules:
+        if t.rules.services_raise_node_index:
             tx.raise_to(NODES, tx.index)
         virtual_ips.release(tx, row.service, peer=row.peer_name or "")
         gateways.service_deleted(tx, row)

@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.validate import check_service
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.later_use import unstorable
-from proconsul.domain.levels import Level
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.requirements import guarded_requirements, requirements
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.support.why_support import Datacenter
@@ -49,7 +49,9 @@ def test_empty_objects_are_in_the_json_but_not_in_the_log() -> None:
 def test_a_limit_of_zero_is_a_setting() -> None:
     fields = defaults(Limits={"MaxConnections": 0}, MeshGateway={})
     assert json_view(entry("service-defaults", **fields)).items() >= fields.items()
-    assert "cannot store UpstreamConfig" in str(unstorable(entry("service-defaults", **fields), ""))
+    assert ("UpstreamConfig", Capability.SCHEMA_1_16) in requirements(
+        entry("service-defaults", **fields)
+    )
 
 
 @pytest.mark.parametrize(
@@ -131,7 +133,7 @@ def test_only_a_disabled_host_rewrite_is_stored_and_is_refused_beside_consul(
     link = {"name": "db", "disable_auto_host_rewrite": is_disabled}
     gateway = entry("terminating-gateway", Services=[link])
     assert (b"DisableAutoHostRewrite" in encode(gateway)) == is_disabled
-    assert bool(unstorable(gateway, "dc1", Level.CONSUL_1_16)) == is_disabled
+    assert bool(guarded_requirements(gateway)) == is_disabled
 
 
 def test_a_proxy_gets_the_defaults_without_the_id_of_an_instance() -> None:

@@ -9,7 +9,6 @@ import pytest
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.later_use import later_fields_in
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries.forms import from_map, make
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -17,6 +16,7 @@ from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
+from proconsul.domain.requirements import requirements
 from proconsul.interfaces.http.intentions import view
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.rpc import methods
@@ -71,7 +71,7 @@ def test_an_entry_comes_back_as_it_was_written(written: dict[str, Any], later: s
         "CreateIndex": 0,
         "ModifyIndex": 0,
     }
-    assert "".join(later_fields_in(stored)) == later
+    assert "".join(path for path, _ in requirements(stored)) == later
 
 
 @pytest.mark.parametrize(

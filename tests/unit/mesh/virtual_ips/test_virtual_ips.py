@@ -83,7 +83,7 @@ def test_addresses_are_stored_only_once_they_are_needed(monkeypatch: pytest.Monk
             await write("service-intentions", "*", Sources=[{"Name": "web", "Action": "deny"}])
             await write("service-intentions", "db", Sources=[{"Name": "*", "Action": "allow"}])
             await write("service-resolver", "other")
-            assert not server.store.tables.has_current_rules
+            assert not server.store.tables.rules.allocates_virtual_ips
             central = {"Defaults": {"ConnectTimeoutMs": 7}}
             await write("service-defaults", "web", Mode="transparent", UpstreamConfig=central)
             await until(lambda: len(server.store.tables.virtual_ips) == 3)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
-from proconsul.domain.levels import Level
 from proconsul.net.http import json_client
 from proconsul.rpc import methods
 from proconsul.testing.waiting import until
@@ -21,6 +21,8 @@ from tests.support.promotion_support import Federation, federation, on_a_loop
 
 ISSUER = Issuer()
 HOUR_NS = 3600 * 10**9
+
+CONSUL = ServerMeta("s2", "s2", "dc1", ("127.0.0.1", 1), build="1.8.7")
 
 
 async def set_method(world: Federation, dc: str, name: str = "m", **fields: Any) -> None:
@@ -122,7 +124,7 @@ async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path)
             with pytest.raises(ProconsulError, match="Permission denied"):
                 await world.rpc("dc1", method, token="")
 
-        world.servers["dc1"].context.level = lambda: Level.CONSUL_1_8
+        world.servers["dc1"].context.replicas.joining = CONSUL
         dns = [t.ACLTemplatedPolicy("builtin/dns")]
         for refused in (
             bind(world, "dc1", "policy"),
@@ -156,7 +158,7 @@ async def test_the_locality_of_tokens_follows_the_primary(tmp_path: Path) -> Non
         ):
             await login(world, "dc1")
         await set_method(world, "dc2", token_locality="global")
-        world.servers["dc1"].context.level = lambda: Level.CONSUL_1_8  # replication must go on
+        world.servers["dc1"].context.replicas.joining = CONSUL  # replication must go on
         new = await login(world, "dc2")
         await until(lambda: "dc1" in holders(world, new))
         await world.rpc("dc1", methods.ACL_AUTH_METHOD_DELETE, auth_method_name="m")

@@ -13,7 +13,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
-from proconsul.server.replication.fingerprint import ROW_ID
+from proconsul.server.replication.fingerprint import FINGERPRINT
 from proconsul.server.replication.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated, in_virtual_time
@@ -69,7 +69,7 @@ async def test_data_that_consul_replicated_are_protected_too(setup: str) -> None
     async with federated(**SETUPS[setup]) as pair:
         rows = await fill(pair)
         await pair.secondary.stop()
-        pair.secondary.store.tables.ca_provider_states.pop(ROW_ID)
+        pair.secondary.store.tables.portable_records.pop(FINGERPRINT.key())
         await pair.wipe_primary()
         await pair.restart_secondary()
         await asyncio.sleep(10)

@@ -13,13 +13,13 @@ from typing import Annotated, Self, TypeVar
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.raw_envoy import RawSetting
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.errors import DomainError
-from proconsul.domain.fields import Tag, tagged
-from proconsul.domain.levels import Level
+from proconsul.domain.fields import Tag, declared_fields
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
 
@@ -67,8 +67,8 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
 
     KIND = ""
     """The kind of this class. The field `kind` is reliable only after `normalize`."""
-    LEVEL = Level.PROCONSUL
-    """Servers below this level cannot decode the kind, so it is kept away from them (ADR 25)."""
+    NEEDS = Capability.OWN_KINDS
+    """Servers without this capability cannot decode the kind, so it is kept away from them (ADR 35)."""
     FIELD_TAGS = Tag.OMIT_EMPTY
 
     kind: Annotated[str, Tag.KEEP_EMPTY] = ""
@@ -121,8 +121,9 @@ def unset_if_empty(entry: E) -> E:
     """Unsets the later fields that have Go's zero value, so that they stay out of the log."""
     empty = {
         field.name: UNSET
-        for field in tagged(type(entry), Tag.AFTER_CONSUL_1_8)
-        if field.default is UNSET
+        for field in declared_fields(type(entry))
+        if field.is_later
+        and field.default is UNSET
         # An empty struct stays if JSON shows the difference.
         and (
             not (value := getattr(entry, field.name)) or (field.to_json and value == type(value)())

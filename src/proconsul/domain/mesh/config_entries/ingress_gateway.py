@@ -9,10 +9,10 @@ from msgspec import UNSET
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Later, Tag
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HeaderChanges
 from proconsul.domain.mesh.config_entries.ingress_tls import (
@@ -72,7 +72,7 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`ingress-gateway`: the listeners of all gateways that are registered with this name."""
 
     KIND = INGRESS_GATEWAY
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     tls: GatewayTLSConfig = GatewayTLSConfig()
     listeners: Annotated[list[IngressListener] | None, Tag.KEEP_EMPTY] = None

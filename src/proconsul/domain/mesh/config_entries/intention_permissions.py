@@ -10,6 +10,7 @@ from typing import Annotated
 
 from msgspec import UnsetType, field
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
 
@@ -27,11 +28,11 @@ class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
     exact: str = ""
     prefix: str = ""
     suffix: str = ""
-    contains: Annotated[str, Tag.AFTER_CONSUL_1_16] = ""
+    contains: Annotated[str, Capability.SCHEMA_1_22] = ""
     regex: str = ""
     invert: bool = False
     """An inverted condition also matches a request that lacks the header."""
-    ignore_case: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
+    ignore_case: Annotated[bool, Capability.SCHEMA_1_22] = False
 
 
 class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
@@ -96,7 +97,7 @@ class IntentionPermission(GoStruct, frozen=True, gc=False):
 
     action: str = ""
     http: IntentionHTTPPermission | None = None
-    jwt: Annotated[IntentionJWTRequirement | None, Tag.AFTER_CONSUL_1_8] = field(
+    jwt: Annotated[IntentionJWTRequirement | None, Capability.SCHEMA_1_16] = field(
         default=None, name="JWT"
     )
     """A request that matches `http` is denied without such a token, whatever later permissions say."""

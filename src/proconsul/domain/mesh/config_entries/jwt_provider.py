@@ -15,10 +15,10 @@ from msgspec import field
 from msgspec.structs import astuple, replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Alias, Tag
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
 
@@ -82,7 +82,7 @@ class RemoteJWKS(_Sparse, frozen=True, gc=False):
     request_timeout_ms: Int64 = 0
     cache_duration_ns: Int64 = 0
     fetch_asynchronously: bool = False
-    use_sni: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
+    use_sni: Annotated[bool, Capability.SCHEMA_1_22] = False
     retry_policy: JWKSRetryPolicy | None = None
     jwks_cluster: JWKSCluster | None = field(default=None, name="JWKSCluster")
 
@@ -133,7 +133,7 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`jwt-provider`: the keys of an issuer, and where requests carry its tokens."""
 
     KIND = JWT_PROVIDER
-    LEVEL = Level.CONSUL_1_16
+    NEEDS = Capability.SCHEMA_1_16
 
     json_web_key_set: JSONWebKeySet | None = field(default=None, name="JSONWebKeySet")
     issuer: str = ""

@@ -5,7 +5,6 @@ Code that deals with several kinds can import their names and structs from here.
 
 from __future__ import annotations
 
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     DELETE,
@@ -137,7 +136,5 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""
-LATER_KINDS = frozenset(
-    kind for kind, struct in ENTRY_TYPES.items() if struct.LEVEL is not Level.CONSUL_1_8
-)
+LATER_KINDS = frozenset(kind for kind, struct in ENTRY_TYPES.items() if struct.NEEDS)
 """The kinds that Consul 1.8 cannot decode."""

@@ -8,10 +8,10 @@ from typing import Annotated, Self
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
 from proconsul.util.goquote import go_quote as quote
@@ -64,7 +64,7 @@ class IncomingHttp(GoStruct, frozen=True, gc=False):
 
 class MeshHttpConfig(GoStruct, frozen=True, gc=False):
     sanitize_x_forwarded_client_cert: bool = False
-    incoming: Annotated[IncomingHttp | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_16] = None
+    incoming: Annotated[IncomingHttp | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_22] = None
 
     @property
     def normalization(self) -> RequestNormalization:
@@ -75,14 +75,14 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`mesh`. There is only one, with the name `mesh`."""
 
     KIND = MESH
-    LEVEL = Level.CONSUL_1_16
+    NEEDS = Capability.SCHEMA_1_16
 
     # Go's struct has neither field, so Consul's servers do not send them.
     kind: str = MESH
     name: Annotated[str, Tag.NO_JSON] = MESH
     transparent_proxy: TransparentProxyMeshConfig = TransparentProxyMeshConfig()
     allow_enabling_permissive_mutual_tls: bool = False
-    validate_clusters: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
+    validate_clusters: Annotated[bool, Capability.SCHEMA_1_22] = False
     tls: MeshTlsConfig | None = None
     http: MeshHttpConfig | None = None
 

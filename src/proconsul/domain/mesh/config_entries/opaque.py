@@ -7,12 +7,12 @@ from typing import Annotated, Any
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole, used_paths
 from proconsul.domain.fields import Tag
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
 from proconsul.util import unsupported
@@ -43,9 +43,10 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
 
     @property
     @override
-    def LEVEL(self) -> Level:  # type: ignore[override]  # it depends on the kind
-        is_known = self.kind in ENTRY_TYPES or self.kind in _KINDS_OF_1_16
-        return Level.CONSUL_1_16 if is_known else Level.PROCONSUL
+    def NEEDS(self) -> Capability:  # type: ignore[override]  # it depends on the kind
+        if self.kind in ENTRY_TYPES:
+            return Capability.SCHEMA_1_16 | ENTRY_TYPES[self.kind].NEEDS
+        return Capability.SCHEMA_1_16 if self.kind in _KINDS_OF_1_16 else Capability.SCHEMA_1_22
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

@@ -9,6 +9,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.raw_envoy import RawSetting, raw_settings
 from proconsul.domain.catalog.access_logs import AccessLogs
@@ -21,7 +22,6 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.catalog.validate import free_form_problem, mode_problems
 from proconsul.domain.codec.json_view import object_view
 from proconsul.domain.fields import Kept, Tag, ToJson
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError, unset_if_empty
 from proconsul.util.goquote import go_quote as quote
 
@@ -33,20 +33,21 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`proxy-defaults`. There is only one, with the name `global`."""
 
     KIND = PROXY_DEFAULTS
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
-    mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    mode: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
     transparent_proxy: Annotated[
         TransparentProxyConfig | UnsetType,
-        Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY,
+        Tag.KEEP_EMPTY,
+        Capability.SCHEMA_1_16,
         ToJson(object_view),
     ] = UNSET
-    mutual_tls_mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    mutual_tls_mode: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     access_logs: Annotated[
-        AccessLogs | UnsetType, Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY, ToJson(object_view)
+        AccessLogs | UnsetType, Tag.KEEP_EMPTY, Capability.SCHEMA_1_16, ToJson(object_view)
     ] = UNSET
     envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
 

@@ -9,6 +9,7 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.raw_envoy import RawSetting, raw_settings
 from proconsul.domain.base import Int64
 from proconsul.domain.catalog.types import (
@@ -20,7 +21,6 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.catalog.validate import mode_problems
 from proconsul.domain.codec.json_view import object_view
 from proconsul.domain.fields import Kept, Tag, ToJson
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry, unset_if_empty
 from proconsul.domain.mesh.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
@@ -39,35 +39,36 @@ _PROXY_SETTINGS = (
     "balance_inbound_connections",
     "max_request_headers_kb",
 )
-_LaterNumber = Annotated[Int64 | UnsetType | None, Tag.AFTER_CONSUL_1_8]
+_LaterNumber = Annotated[Int64 | UnsetType | None, Capability.SCHEMA_1_16]
 
 
 class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-defaults`: settings for all instances of a service."""
 
     KIND = SERVICE_DEFAULTS
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     protocol: Annotated[str, Tag.KEEP_EMPTY] = ""
-    mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    mode: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
     transparent_proxy: Annotated[
         TransparentProxyConfig | UnsetType,
-        Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY,
+        Tag.KEEP_EMPTY,
+        Capability.SCHEMA_1_16,
         ToJson(object_view),
     ] = UNSET
-    mutual_tls_mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    mutual_tls_mode: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     external_sni: str = ""
-    upstream_config: Annotated[UpstreamConfiguration | UnsetType | None, Tag.AFTER_CONSUL_1_8] = (
+    upstream_config: Annotated[UpstreamConfiguration | UnsetType | None, Capability.SCHEMA_1_16] = (
         UNSET
     )
-    destination: Annotated[DestinationConfig | UnsetType | None, Tag.AFTER_CONSUL_1_8] = UNSET
+    destination: Annotated[DestinationConfig | UnsetType | None, Capability.SCHEMA_1_16] = UNSET
     max_inbound_connections: _LaterNumber = UNSET
     local_connect_timeout_ms: _LaterNumber = UNSET
     local_request_timeout_ms: _LaterNumber = UNSET
-    balance_inbound_connections: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
-    max_request_headers_kb: Annotated[_LaterNumber, Tag.AFTER_CONSUL_1_16] = field(
+    balance_inbound_connections: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = UNSET
+    max_request_headers_kb: Annotated[_LaterNumber, Capability.SCHEMA_1_22] = field(
         default=UNSET, name="MaxRequestHeadersKB"
     )
     envoy_extensions: Kept[list[EnvoyExtension]] = UNSET

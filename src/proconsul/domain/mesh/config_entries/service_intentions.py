@@ -13,13 +13,13 @@ from msgspec import Raw, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.fields import Alias, Tag
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     WILDCARD,
@@ -92,12 +92,12 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     """
 
     KIND = SERVICE_INTENTIONS
-    LEVEL = Level.CONSUL_1_9
+    NEEDS = Capability.INTENTION_ENTRIES
 
     sources: list[SourceIntention] | None = None
     namespace: str = ""
     partition: str = ""
-    jwt: Annotated[IntentionJWTRequirement | None, Tag.AFTER_CONSUL_1_8] = field(
+    jwt: Annotated[IntentionJWTRequirement | None, Capability.SCHEMA_1_16] = field(
         default=None, name="JWT"
     )
 

@@ -9,11 +9,11 @@ from typing import Annotated
 from msgspec import UNSET
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import DurationString, LaterDuration
 from proconsul.domain.fields import Kept, Later, Tag
 from proconsul.domain.filters.filter import FilterError
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.util.goduration import format_duration_ns
@@ -66,7 +66,7 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-resolver`: selects the instances for a name, and the alternatives if there are none."""
 
     KIND = SERVICE_RESOLVER
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     default_subset: str = ""
     subsets: dict[str, ServiceResolverSubset] | None = None

@@ -9,10 +9,10 @@ from msgspec import UNSET, Meta
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import DurationString, LaterDuration
 from proconsul.domain.fields import Later, Tag
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HeaderChanges
 from proconsul.util.goquote import go_quote as quote
@@ -55,7 +55,7 @@ class ServiceRouteHTTPMatch(GoStruct, frozen=True, gc=False):
     path_exact: str = ""
     path_prefix: str = ""
     path_regex: str = ""
-    case_insensitive: Annotated[Later[bool], Tag.AFTER_CONSUL_1_16] = UNSET
+    case_insensitive: Annotated[Later[bool], Capability.SCHEMA_1_22] = UNSET
     """It applies to the path."""
     header: list[ServiceRouteHTTPMatchHeader] | None = None
     query_param: list[ServiceRouteHTTPMatchQueryParam] | None = None
@@ -96,7 +96,7 @@ class ServiceRouterConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-router`: the first matching route decides where a request goes."""
 
     KIND = SERVICE_ROUTER
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     routes: Annotated[list[ServiceRoute] | None, Tag.KEEP_EMPTY] = None
 

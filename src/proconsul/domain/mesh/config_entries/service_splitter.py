@@ -10,9 +10,9 @@ from typing import Annotated, Self
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.fields import Tag, ToJson
 from proconsul.domain.golang.json import number
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HeaderChanges
 from proconsul.util.goquote import go_quote as quote
@@ -40,7 +40,7 @@ class ServiceSplitterConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-splitter`: divides the requests. The sum of all weights is 100."""
 
     KIND = SERVICE_SPLITTER
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     splits: Annotated[list[ServiceSplit] | None, Tag.KEEP_EMPTY] = None
 

@@ -9,10 +9,10 @@ from msgspec import UNSET, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Later, Tag
-from proconsul.domain.levels import Level
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, unset_if_empty
 from proconsul.util.goquote import go_quote as quote
 
@@ -29,14 +29,14 @@ class LinkedService(GoStruct, frozen=True, gc=False):
     cert_file: str = ""
     key_file: str = ""
     sni: str = ""
-    disable_auto_host_rewrite: Annotated[Later[bool], Tag.AFTER_CONSUL_1_16] = UNSET
+    disable_auto_host_rewrite: Annotated[Later[bool], Capability.HOST_REWRITE_OPT_OUT] = UNSET
 
 
 class TerminatingGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`terminating-gateway`: the services that can be reached through it."""
 
     KIND = TERMINATING_GATEWAY
-    LEVEL = Level.CONSUL_1_8
+    NEEDS = Capability.NONE
 
     services: Annotated[list[LinkedService] | None, Tag.KEEP_EMPTY] = None
 

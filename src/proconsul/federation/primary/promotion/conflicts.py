@@ -12,6 +12,7 @@ from collections.abc import Callable, Hashable, Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED, Conflict
 from proconsul.domain.federation.roles import Promotion
@@ -56,7 +57,8 @@ async def reconcile(context: ServerContext, token: str) -> None:
     known = context.store.metadata.get(RECONCILED).value or Promotion()
     if known == roles.latest or context.roles.is_overridden:
         return
-    if context.roles.configured == roles.latest.primary and context.has_consul_servers():
+    can_store = context.raft_servers().has(Capability.RECORDS)
+    if context.roles.configured == roles.latest.primary and not can_store:
         return  # it joined after the promotion, and cannot store records
     await context.primary.expect_promoted()
     if not roles.is_lossless_since(known):

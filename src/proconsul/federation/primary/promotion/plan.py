@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.role_hints import FETCH_S
 from proconsul.cluster.server_members import servers_of
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.federation.promotion import (
@@ -69,7 +70,7 @@ class Planner:
             tuple(consul_agents(self._gossip.lan.members())[:NAMES_MAX]),
             self.replicated(),
             next((status.last_error for status in statuses if status.last_error), ""),
-            can_store=not self._context.has_consul_servers(),
+            can_store=self._context.raft_servers().has(Capability.RECORDS),
             can_sign=bool(agent_ca and agent_ca.signers),
         )
 
@@ -92,7 +93,7 @@ class Planner:
         alive = [
             server.destination
             for member, server in servers_of(members)
-            if member.status is MemberStatus.ALIVE and server.is_proconsul
+            if member.status is MemberStatus.ALIVE and server.has(Capability.ROLE_EXCHANGE)
         ]
         results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
         responses = dict(zip(alive, results, strict=True))

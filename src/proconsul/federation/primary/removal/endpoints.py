@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.invitations import OPEN
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
@@ -83,7 +84,9 @@ class _Removals:
             return Removal("a local token is not valid in other datacenters: use a global one")
         facts = await self._ask_others(target, methods.FEDERATION_INSPECT, inspection)
         servers = self._servers()
-        consul = {name for name, server in servers.items() if not server.is_proconsul}
+        consul = {
+            name for name, server in servers.items() if not server.has(Capability.ROLE_EXCHANGE)
+        }
         if consul := consul.union(*(found.consul_agents for found in facts.values())):
             return Removal(
                 f"HashiCorp Consul cannot follow a removal, and runs on {_listed(consul)}. Replace it, or"
@@ -160,7 +163,11 @@ class _Removals:
         servers = self._servers().items()
         await run_concurrently(
             "removal",
-            (ask(name, s) for name, s in servers if s.is_proconsul and s.datacenter != target),
+            (
+                ask(name, s)
+                for name, s in servers
+                if s.has(Capability.ROLE_EXCHANGE) and s.datacenter != target
+            ),
         )
         return responses
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from msgspec import field
 
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import history as h
 from proconsul.federation.status.history.files import HistoryFile
@@ -73,7 +74,9 @@ class Recorder:
         ]
         servers = self._network.gossip.lan_servers() or ()
         others = [
-            server.node for server in servers if server.is_proconsul and self._is_alive(server)
+            server.node
+            for server in servers
+            if server.has(Capability.REPORTS) and self._is_alive(server)
         ]
         return h.ServerHistory(
             self._node,

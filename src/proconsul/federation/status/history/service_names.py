@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.history import NameExchange, NameList, NameUpdates
 from proconsul.domain.options import DCSpecificRequest
@@ -118,7 +119,9 @@ class ServiceNames:
         if lacks_token or not self._recorder.reaches(primary):
             return []
         hubs = [
-            server.destination for server in self._router.servers(primary) if server.is_proconsul
+            server.destination
+            for server in self._router.servers(primary)
+            if server.has(Capability.REPORTS)
         ]
         return hubs[: MEMBERS_MAX if self._context.is_leader else 1]
 

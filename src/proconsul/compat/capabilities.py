@@ -1,0 +1,86 @@
+"""The capabilities of servers: what each one can store, and which calls it serves (ADR 35).
+
+Code asks for a capability, and never for a version. `compat.releases` says which releases have which.
+Capabilities do not select how a command is applied, because servers learn of them at different times.
+`compat.rules` does that.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Flag
+
+TAG = "caps"
+"""The Serf tag in which a server announces its capabilities, as a hexadecimal number."""
+
+
+class Capability(Flag):
+    """One capability, or a set of them. Gossip has the bits and the log has the names, so neither may change.
+
+    A released capability never gains a field, a kind or a command. Add a new one at the end instead.
+    """
+
+    NONE = 0
+
+    # Consul 1.8 has these, and later releases have dropped them.
+    LEGACY_ACLS = 1 << 0
+    """Stores tokens that have rules of their own."""
+    LEGACY_INTENTIONS = 1 << 1
+    """Works with intentions that have not been migrated to config entries (ADR 14)."""
+    LEGACY_RULES = 1 << 2
+    """Can apply commands by the rule set of Consul 1.8 (ADR 26)."""
+
+    # Later releases of Consul have added these.
+    SYSTEM_METADATA = 1 << 3
+    INTENTION_ENTRIES = 1 << 4
+    VIRTUAL_IPS = 1 << 5
+    """Allocates virtual IPs, and can apply commands by the rule set of Consul 1.16."""
+    SCHEMA_1_16 = 1 << 6
+    """Stores the kinds and fields that Consul gained after 1.8, up to 1.16."""
+
+    # All builds of proconsul have these. No release of Consul is trusted with them.
+    SCHEMA_1_22 = 1 << 7
+    """Stores the kinds and fields from after Consul 1.16 that the first release of proconsul had."""
+    TEMPLATED_POLICIES = 1 << 8
+    """Stores templated policies, and binds logins to them and to plain policies."""
+    OWN_KINDS = 1 << 9
+    """Stores `service-failover` entries."""
+    RECORDS = 1 << 10
+    """Acts on our own records, such as invitations."""
+    OPAQUE_ENTRIES = 1 << 11
+    """Keeps peerings and the kinds that we lack, but derives nothing from them."""
+    IMPLICIT_READ_ONLY_POLICY = 1 << 12
+    """Knows the built-in read-only policy even if it is not stored."""
+    VAULT_KEY_REFERENCES = 1 << 13
+    """Signs with the key in Vault that a provider state refers to (ADR 23)."""
+    VIEWS = 1 << 14
+    """Serves `Subscription.Poll` (ADR 27)."""
+    REPORTS = 1 << 15
+    """Serves probe reports, history and the census of certificates."""
+    ROLE_EXCHANGE = 1 << 16
+    """Takes part in promotions and removals of datacenters (ADR 22)."""
+    MIXED_INTENTIONS = 1 << 17
+    """Enforces single intentions and config entries together, before any migration (ADR 14)."""
+    BATCHED_RPC = 1 << 18
+    """Serves batches of calls and conditional reads (ADR 29)."""
+
+    # Only builds that announce them have these.
+    VAULT_AUTH_METHODS = 1 << 19
+    """Logs in to Vault by other methods than AppRole."""
+    HOST_REWRITE_OPT_OUT = 1 << 20
+    """Stores `DisableAutoHostRewrite` of terminating gateways."""
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the capabilities in this set."""
+        return [str(member.name) for member in self]
+
+    def to_tag(self) -> str:
+        """Returns the value of `TAG`. Four capabilities need one of the 512 bytes that Serf has for tags."""
+        return f"{self.value:x}"
+
+    @classmethod
+    def from_tag(cls, value: str) -> Capability | None:
+        """Returns the announced capabilities that this build knows, or None if the value is malformed."""
+        is_valid = re.fullmatch("[0-9a-f]{1,128}", value)
+        return cls(int(value, 16) & (~cls.NONE).value) if is_valid else None

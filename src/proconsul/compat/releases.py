@@ -1,0 +1,87 @@
+"""The capabilities of releases that do not announce any, and which releases may vote (ADR 25).
+
+No other module compares the versions of peers. Releases of Consul that we have not tested are trusted only
+with the fields of the tested one before them.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+from typing import NamedTuple
+
+from proconsul.compat.capabilities import Capability
+
+_TESTED = ((1, 8, 7), (1, 16, 4))
+_FIRST_UNKNOWN = (1, 23)
+"""The types of log entries are known up to Consul 1.22."""
+
+
+class Release(NamedTuple):
+    """Builds with equal capabilities."""
+
+    label: str
+    """The name that errors use."""
+    capabilities: Capability
+
+    def has(self, needed: Capability) -> bool:
+        """Returns True if the release has all these capabilities."""
+        return needed in self.capabilities
+
+
+CONSUL_1_8 = Release(
+    "Consul 1.8", Capability.LEGACY_ACLS | Capability.LEGACY_INTENTIONS | Capability.LEGACY_RULES
+)
+CONSUL_1_9 = Release(
+    "Consul 1.9 to 1.15",
+    Capability.LEGACY_RULES | Capability.SYSTEM_METADATA | Capability.INTENTION_ENTRIES,
+)
+CONSUL_1_16 = Release(
+    "Consul",
+    Capability.SYSTEM_METADATA
+    | Capability.INTENTION_ENTRIES
+    | Capability.VIRTUAL_IPS
+    | Capability.SCHEMA_1_16,
+)
+UNANNOUNCED = Release("an older proconsul", Capability(0x7FFFF))
+"""The builds of proconsul from before servers announced capabilities, such as 0e5ec51f. Never change it."""
+THIS_BUILD = Release("proconsul", ~Capability.NONE)
+
+GUARDED = ~UNANNOUNCED.capabilities
+"""The capabilities that some build of proconsul lacks. Data that need one say so (`domain.log.guard`)."""
+
+
+class Support(StrEnum):
+    """Whether a version of Consul can share a quorum with us."""
+
+    TESTED = "tested"
+    EXPECTED = "expected to work"
+    REFUSED = "refused"
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    found = re.search(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", version)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def support_of(version: str) -> Support:
+    """Classifies a version of Consul, such as `1.16.4`, or a `build` tag, such as `1.16.4+ent:abc`."""
+    numbers = _numbers(version)
+    if "+ent" in version or not numbers or numbers >= _FIRST_UNKNOWN:
+        return Support.REFUSED
+    return Support.TESTED if numbers in _TESTED else Support.EXPECTED
+
+
+def consul_release(*versions: str) -> Release:
+    """Returns the release of a version of Consul, or of the oldest among several."""
+    numbers = min(map(_numbers, versions))
+    if numbers >= (1, 16):
+        return CONSUL_1_16
+    return CONSUL_1_9 if numbers >= (1, 9) else CONSUL_1_8
+
+
+def proconsul_release(announced: Capability | None) -> Release:
+    """Returns the release of a server of ours. Each one has at least the capabilities of the first."""
+    capabilities = UNANNOUNCED.capabilities | (announced or Capability.NONE)
+    is_current = capabilities == THIS_BUILD.capabilities
+    return THIS_BUILD if is_current else Release(UNANNOUNCED.label, capabilities)

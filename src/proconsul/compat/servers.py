@@ -1,0 +1,71 @@
+"""Finds the server that lacks a capability, and words the refusal that names it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import UNANNOUNCED, Release
+
+
+class Requirement(NamedTuple):
+    """A part of a write that not every server can store."""
+
+    subject: str
+    """The part as errors name it, such as `Service.Ports`."""
+    needs: Capability
+
+
+class Replica(NamedTuple):
+    """A server, and the release that it runs."""
+
+    name: str
+    release: Release
+    is_assumed: bool = False
+    """True if gossip does not know the server, so that `release` is the oldest possible one."""
+
+    @property
+    def remedy(self) -> str:
+        """What an operator can do if this server lacks a capability."""
+        if self.is_assumed:
+            return f"start {self.name}, which gossip does not know, or remove it from Raft"
+        if self.release.has(UNANNOUNCED.capabilities):
+            return f"upgrade the server {self.name}"
+        return f"replace the server {self.name} with proconsul"
+
+
+class ServerSet(NamedTuple):
+    """Servers of one datacenter. The set has a capability only if each of them has it."""
+
+    datacenter: str
+    replicas: Sequence[Replica]
+
+    def has(self, needed: Capability) -> bool:
+        """Returns True if all servers have these capabilities."""
+        return self.lacking(needed) is None
+
+    def need_current_rules(self) -> bool:
+        """Returns True if all servers have the rule set of Consul 1.16, and one has no other (ADR 26)."""
+        return self.has(Capability.VIRTUAL_IPS) and not self.has(Capability.LEGACY_RULES)
+
+    def lacking(self, needed: Capability) -> Replica | None:
+        """Returns a server that lacks one of these capabilities, or None."""
+        return next((server for server in self.replicas if not server.release.has(needed)), None)
+
+    def refusal(self, needed: Capability, consequence: str) -> str:
+        """Returns the error if a server lacks a capability, or "".
+
+        `consequence` says what that server would do, such as "cannot store Service.Ports".
+        """
+        if (server := self.lacking(needed)) is None:
+            return ""
+        return (
+            f"{self.datacenter} {'may have' if server.is_assumed else 'has'} a server of "
+            f"{server.release.label}, which {consequence}: {server.remedy}"
+        )
+
+    def unstorable(self, requirements: Iterable[Requirement]) -> str:
+        """Returns the error for the first requirement that a server does not meet, or ""."""
+        errors = (self.refusal(needs, f"cannot store {subject}") for subject, needs in requirements)
+        return next(filter(None, errors), "")

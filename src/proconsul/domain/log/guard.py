@@ -1,0 +1,37 @@
+"""Marks the log entries and snapshots that an older build of proconsul would misread (ADR 35).
+
+A decoder skips unknown fields, so such a build would continue with other data than its peers. A guard names
+the capabilities that the data need, and stops a build that lacks one. Builds from before capabilities stop
+too, because they do not know the guard's message type.
+"""
+
+from __future__ import annotations
+
+from msgspec import Raw
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.base import NIL, GoStruct, raw_bytes
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.util.errors import NewerDataError
+
+
+class Guard(GoStruct, frozen=True, gc=False):
+    """In the log, it encloses a command with its type byte. In a snapshot, it applies to all records."""
+
+    capabilities: tuple[str, ...] = ()
+    command: Raw = NIL
+
+    def check(self, place: str = "Raft") -> Capability:
+        """Returns the needed capabilities. Raises `NewerDataError` with `place` if this build lacks one."""
+        if missing := sorted(set(self.capabilities) - Capability.__members__.keys()):
+            raise NewerDataError(
+                f"the data in {place} need {', '.join(missing)}, and this release would lose them. Run the "
+                "newer release of proconsul that wrote them. To downgrade, remove those settings first, "
+                "and then stop the newer release with SIGTERM"
+            )
+        return Capability(sum({Capability[name].value for name in self.capabilities}))
+
+
+def encode_guard(needs: Capability, command: bytes = b"") -> bytes:
+    """Returns the log entry for an encoded command, or without one the record for a snapshot."""
+    return encode_command(MessageType.GUARD, Guard(tuple(needs.names), raw_bytes(command)))

@@ -1,0 +1,159 @@
+"""Finds the values in a request or a row that need a capability, or a feature that we lack.
+
+A field counts only if its value asks for something, so that older servers can store all other writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, reduce
+from operator import or_
+from typing import Any, get_args
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import GUARDED
+from proconsul.compat.servers import Requirement
+from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.definitions import ServiceBody
+from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
+from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.fields import Field, declared_fields
+from proconsul.util.errors import WireError
+from proconsul.util.unsupported import KINDS, NAMESPACES, asks_nothing, explain_field, explain_path
+
+_SIDECAR = "sidecar_service"
+"""This field is declared as a map, but the state machine reads it as a `ServiceBody`."""
+
+
+def requirements(value: Any) -> list[Requirement]:
+    """Returns the parts of a request or a row that some release cannot store.
+
+    Consul may drop fields of federation states, since other datacenters need only addresses and health.
+    """
+    if isinstance(value, FederationStateRequest):
+        return guarded_requirements(value)
+    return _search(value, _differs_in_consul) + guarded_requirements(value)
+
+
+def guarded_requirements(value: Any) -> list[Requirement]:
+    """Returns the parts of a request or a row that some build of proconsul cannot store."""
+    return _search(value, _is_guarded)
+
+
+def guarded_needs(found: Iterable[Requirement]) -> Capability:
+    """Returns the capabilities that the guard for these requirements must name."""
+    return reduce(or_, (needs for _, needs in found), Capability.NONE) & GUARDED
+
+
+def may_be_guarded(struct: type) -> bool:
+    """Returns False if `guarded_requirements` is empty for all rows of this type."""
+    return struct is list or _may_hold(struct, _is_guarded)
+
+
+def without_guarded_fields(value: Any) -> Any:
+    """Returns a struct or a list without the fields that some build of proconsul lacks."""
+    if not guarded_requirements(value):
+        return value
+    if isinstance(value, dict):
+        return {key: without_guarded_fields(item) for key, item in value.items()}
+    if not isinstance(value, Struct):
+        return type(value)(map(without_guarded_fields, value))
+    changes = {
+        field.name: field.default
+        if is_guarded or field.name == _SIDECAR
+        else without_guarded_fields(getattr(value, field.name))
+        for field, is_guarded in _plan(type(value), _is_guarded)
+    }
+    return replace(value, **changes)
+
+
+def unsupported_fields_in(value: Any) -> Iterator[str]:
+    """Yields the dotted paths of the stored fields that ask for a feature that we lack."""
+    return (path for path, _ in _search(value, _is_unsupported))
+
+
+def unsupported_in_service(service: NodeService) -> str:
+    """Returns the error for a service of Consul that needs a feature that we lack, or ""."""
+    return KINDS.get(service.kind) or explain_path(next(unsupported_fields_in(service), ""))
+
+
+def _differs_in_consul(field: Field) -> bool:
+    return bool(field.needs) and not _is_guarded(field)
+
+
+def _is_guarded(field: Field) -> bool:
+    return bool(field.needs & GUARDED)
+
+
+def _is_unsupported(field: Field) -> bool:
+    # The community edition gives no meaning to namespaces either.
+    return explain_field(field.encode_name) not in ("", NAMESPACES)
+
+
+def _search(value: Any, wanted: Callable[[Field], bool]) -> list[Requirement]:
+    """Returns the wanted fields that are in use, by dotted path. This runs for each write at each hop."""
+    found: list[Requirement] = []
+    if isinstance(value, (list, tuple, dict)):
+        for item in value.values() if isinstance(value, dict) else value:
+            found += _search(item, wanted)
+    elif isinstance(value, Struct):
+        if wanted is _is_guarded and hasattr(value, "NEEDS") and value.NEEDS & GUARDED:
+            found.append(Requirement(f"Kind {getattr(value, 'KIND', '')}", value.NEEDS))
+        for field, is_wanted in _plan(type(value), wanted):
+            if (item := getattr(value, field.name)) == field.default:
+                continue
+            if is_wanted and _is_used(field, item):
+                found.append(Requirement(field.encode_name, field.needs))
+            if not (is_wanted and wanted is _is_unsupported):
+                for path, needs in _search(
+                    _typed(item) if field.name == _SIDECAR else item, wanted
+                ):
+                    found.append(Requirement(f"{field.encode_name}.{path}", needs))
+    return found
+
+
+def _typed(sidecar: dict[str, Any]) -> ServiceBody | None:
+    try:
+        return decode(encode(sidecar), ServiceBody)
+    except WireError:  # every build stores None instead
+        return None
+
+
+def _is_used(field: Field, value: Any) -> bool:
+    if isinstance(value, Struct):
+        inner = declared_fields(type(value))
+        return any(_is_used(part, getattr(value, part.name)) for part in inner)
+    if value == 0 and field.default is None:  # such as a limit of 0
+        return True
+    if (field.name, value) in (("mode", DIRECT), ("mutual_tls_mode", STRICT)):
+        return False  # Consul 1.8 always behaves this way
+    return bool(value) and value != field.default and not asks_nothing(field.name, value)
+
+
+@cache
+def _plan(struct: type, wanted: Callable[[Field], bool]) -> list[tuple[Field, bool]]:
+    """Returns the fields that are wanted (True), and those that may contain a wanted one (False)."""
+    return [
+        (field, wanted(field))
+        for field in declared_fields(struct)
+        if wanted(field)
+        or _may_hold(field.type, wanted)
+        or (field.name == _SIDECAR and wanted is _is_guarded and may_be_guarded(ServiceBody))
+    ]
+
+
+@cache
+def _may_hold(type_: Any, wanted: Callable[[Field], bool]) -> bool:
+    pending, seen = [type_], set[type]()
+    while pending:
+        pending += get_args(inner := pending.pop())
+        if isinstance(inner, type) and issubclass(inner, Struct) and inner not in seen:
+            seen.add(inner)
+            # A config entry may be of any kind.
+            if hasattr(inner, "NEEDS") or any(map(wanted, declared_fields(inner))):
+                return True
+            pending += (field.type for field in declared_fields(inner))
+    return False

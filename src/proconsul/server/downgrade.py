@@ -1,0 +1,42 @@
+"""Keeps the snapshot on disk current, so that an older build can tell whether it may start (ADR 35).
+
+Safety does not depend on this. After a crash, an older build stops at the first guarded log entry instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from proconsul.compat.capabilities import Capability
+from proconsul.raft.node import RaftNode
+from proconsul.rpc.blocking import next_change
+from proconsul.state.store import Store
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.server")
+
+STOP_S = 30.0
+
+
+async def snapshot_at_first_use(store: Store, raft: RaftNode) -> None:
+    """Takes a snapshot whenever the data need a further capability. Runs until it is cancelled."""
+    saved = Capability.NONE
+    while True:
+        _, needed, watch = store.needed_capabilities()
+        if needed in saved:
+            await next_change([watch], None)
+        else:
+            log.info("releases without these capabilities cannot use this state: %s", needed.names)
+            await raft.snapshot()
+        saved = needed
+
+
+async def snapshot_before_stop(store: Store, raft: RaftNode) -> None:
+    """Takes a snapshot if the data had a guard. It has none if the newer settings were removed since."""
+    if store.tables.needed:
+        try:
+            async with asyncio.timeout(STOP_S):
+                await raft.snapshot()
+        except (ProconsulError, TimeoutError) as error:
+            log.warning("failed to take a last snapshot, which only a downgrade needs: %r", error)

@@ -1,0 +1,105 @@
+"""Tracks the capabilities of the servers in Raft's configuration (ADR 35)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import THIS_BUILD, proconsul_release
+from proconsul.compat.servers import Replica, ServerSet
+from proconsul.domain.log.commands import COMMAND_NEEDS
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.requirements import guarded_needs, requirements
+from proconsul.state.errors import StateError
+from proconsul.state.portability import oldest_reader
+
+if TYPE_CHECKING:
+    from proconsul.cluster.identity import Identity
+    from proconsul.cluster.router import Router
+    from proconsul.cluster.server_meta import ServerMeta
+    from proconsul.raft.node import RaftNode
+    from proconsul.state.store import Store
+    from proconsul.wire.raft import RaftPeer
+
+_REPLICATED_BY_HASH = frozenset(
+    {
+        MessageType.ACL_TOKEN_SET,
+        MessageType.ACL_ROLE_SET,
+        MessageType.ACL_POLICY_SET,
+        MessageType.INTENTION,
+    }
+)
+"""An older secondary would copy these rows without a new field, and still take them for current later."""
+
+
+class ReplicaTracker:
+    """Combines Raft's configuration with gossip, and with the servers' own responses."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        raft: RaftNode,
+        store: Store,
+        router: Router,
+        servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
+    ) -> None:
+        self._identity, self._raft, self._store = identity, raft, store
+        self._router, self._servers_for = router, servers_for
+        self.joining: ServerMeta | None = None
+        """A server that is just being added to Raft."""
+        self._reported: dict[str, Capability] = {}
+        """By ID: the capabilities that each server last reported to this leader."""
+
+    def current(self) -> ServerSet:
+        """Returns all servers that get the log, including failed ones and those without a vote."""
+        peers = self._raft.configuration()[0].servers
+        known = {server.id: server for server in self._servers_for(peers)}
+        replicas = [self._replica(peer, known.get(peer.id)) for peer in peers]
+        if self.joining is not None:
+            replicas.append(self.joining.replica)
+        return ServerSet(self._identity.datacenter, replicas)
+
+    def _replica(self, peer: RaftPeer, server: ServerMeta | None) -> Replica:
+        if peer.id == self._identity.node_id:
+            return Replica(self._identity.node_name, THIS_BUILD)
+        if server is None:
+            name = f"the server {peer.id} at {peer.address}"
+            return Replica(name, oldest_reader(self._store.tables), is_assumed=True)
+        if server.announced is not None and peer.id in self._reported:
+            return Replica(
+                server.node, proconsul_release(server.announced & self._reported[peer.id])
+            )
+        return server.replica
+
+    def check_command(self, type_: MessageType, request: object) -> Capability | None:
+        """Returns the capabilities for a command's guard, if it needs one.
+
+        Raises `StateError`, which names the server, if one cannot store the command.
+        """
+        found = requirements(request)
+        if type_ in COMMAND_NEEDS:
+            found.append(COMMAND_NEEDS[type_])
+        if not found:
+            return None
+        sets = [self.current()]
+        if (
+            (needs := guarded_needs(found))
+            and type_ in _REPLICATED_BY_HASH
+            and self._identity.is_primary
+        ):
+            others = set(self._router.datacenters()) - {self._identity.datacenter}
+            sets += map(self._router.server_set, sorted(others))
+        for servers in sets:
+            if problem := servers.unstorable(found):
+                raise StateError(problem)
+        return needs
+
+    def note_report(self, server_id: str, tag: str) -> None:
+        """Limits a server to the capabilities that it reports over RPC, since any agent can forge gossip."""
+        if self._raft.is_leader:
+            self._reported[server_id] = Capability.from_tag(tag) or Capability.NONE
+
+    def forget_reports(self) -> None:
+        """Call this when leadership changes, because only a leader keeps the reports current."""
+        self._reported.clear()

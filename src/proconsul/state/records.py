@@ -1,0 +1,43 @@
+"""Stores the portable records, and converts them from and to their form in the log and in snapshots.
+
+Consul 1.8 stops at a snapshot with system metadata, but passes on the states of CA providers without reading
+them. Portable records therefore travel in that message. Subsystems see only a `Record` (ADR 35).
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.system_metadata import PORTABLE_PREFIX, SystemMetadataEntry
+from proconsul.state.tables import Tables
+from proconsul.state.transaction import Transaction
+
+
+def command(key: str, value: str) -> ca.CARequest:
+    """Returns the command that writes a record. An empty value deletes it."""
+    op = ca.CA_SET_PROVIDER_STATE if value else ca.CA_DELETE_PROVIDER_STATE
+    return ca.CARequest(op=op, provider_state=_to_wire(SystemMetadataEntry(key, value)))
+
+
+def insert(tx: Transaction, message: ca.CAConsulProviderState) -> bool:
+    """Stores the record that a message carries. Returns False if it is the state of a real provider."""
+    if not message.id.startswith(PORTABLE_PREFIX):
+        return False
+    row = SystemMetadataEntry(
+        message.id, message.root_cert, message.create_index, message.modify_index
+    )
+    tx.put(tx.t.portable_records, row.key, row)
+    return True
+
+
+def dump(tables: Tables) -> list[ca.CAConsulProviderState]:
+    """Returns the messages for a snapshot."""
+    return list(map(_to_wire, tables.portable_records.values()))
+
+
+def _to_wire(row: SystemMetadataEntry) -> ca.CAConsulProviderState:
+    return ca.CAConsulProviderState(
+        id=row.key,
+        root_cert=row.value,
+        create_index=row.create_index,
+        modify_index=row.modify_index,
+    )
