@@ -55,8 +55,8 @@ def _used(gateway: CheckServiceNode) -> object:
     node, service = gateway.node, gateway.service
     return (
         (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),
-        (service.id, service.service, service.address, service.port),
-        (service.tagged_addresses or {}, service.meta or {}),
+        (service.id, service.service, service.address, service.port, service.weights),
+        (service.tagged_addresses or {}, service.meta or {}, service.tags or [], node.meta or {}),
         {check.check_id: check.status for check in gateway.checks or ()},
     )
 
