@@ -1,0 +1,93 @@
+"""During a handover, nothing changes the data that the next primary is copying."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from proconsul.app.server import Server
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.federation.promotion import HANDOVER, Handover
+from proconsul.federation.primary.promotion import handover
+from proconsul.rpc.methods import METHODS
+from tests.support.promotion_support import federation
+from tests.support.single_server import call, error_of, leading_server
+
+FENCED = "nothing was written, because dc2 is being promoted"
+NOT_SHARED = {
+    # Each datacenter has its own data of these kinds.
+    "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal", "AgentCA",
+    "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
+    "ACL.AuthMethodSet", "Federation.DiscardConflicts",
+    # Each datacenter publishes its state again.
+    "FederationState.Apply",
+    # The handover itself needs these.
+    "Federation.Promote", "Federation.CatchUp",
+    # These reach the fence only after their validation.
+    "ACL.Login", "Federation.Remove",
+}  # fmt: skip
+SHARED_WRITES = [
+    name
+    for name, method in METHODS.items()
+    if not method.is_read and NOT_SHARED.isdisjoint({name, name.partition(".")[0]})
+]
+"""A new write counts as shared until it is listed above. This does not use the methods' own declarations."""
+
+
+async def _begin_handover(server: Server) -> None:
+    record = Handover("dc2", 1, server.context.unix_ns() + 30 * 10**9)
+    await server.context.update_record(HANDOVER, lambda _: record)
+
+
+async def test_every_write_of_shared_data_is_refused_during_a_handover() -> None:
+    async with leading_server() as server:
+        await _begin_handover(server)
+        assert "Intention.Apply" in SHARED_WRITES
+        for name in SHARED_WRITES:
+            assert FENCED in await error_of(server, name), name
+        for op in ("update", "upsert", "delete"):
+            assert FENCED in await error_of(server, "Intention.Apply", op=op), op
+        assert not (await call(server, "Intention.List")).intentions
+
+
+async def test_reads_and_local_writes_continue_during_a_handover() -> None:
+    async with leading_server() as server:
+        await _begin_handover(server)
+        await call(server, "Catalog.Register", node="n1", address="10.0.0.1")
+        await call(server, "KVS.Apply", op="delete-tree")
+        for name in ("ACL.TokenList", "ConfigEntry.ListAll", "Intention.List", "ConnectCA.Roots"):
+            await call(server, name)
+
+
+async def test_writes_that_were_held_back_go_to_the_new_primary(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commit, caught_up, resume = handover.commit, asyncio.Event(), asyncio.Event()
+
+    async def commit_later(*arguments: object) -> None:
+        caught_up.set()
+        await resume.wait()
+        await commit(*arguments)
+
+    monkeypatch.setattr(handover, "commit", commit_later)
+    async with federation(tmp_path) as fed:
+        old, new = fed.servers.values()
+        await fed.promote("dc2")
+        await caught_up.wait()
+        writes = asyncio.gather(
+            call(old, "Intention.Apply"),
+            call(old, "ConfigEntry.Apply"),
+            call(old, "ACL.PolicySet", policy=ACLPolicy(name="late")),
+            call(old, "ACL.RoleSet", role=ACLRole(name="late")),
+            call(old, "ACL.TokenSet", acl_token=ACLToken()),
+        )
+        await old.context.barrier()
+        resume.set()
+        intention_id, _, policy, role, token = await writes
+        assert new.store.intentions.get(intention_id).value
+        assert fed.services("dc2") == {"web"}
+        assert (await call(new, "ACL.PolicyRead", datacenter="dc2", policy_id=policy.id)).policy
+        assert (await call(new, "ACL.RoleRead", datacenter="dc2", role_id=role.id)).role
+        assert new.store.acl.token_by_secret(token.secret_id).value
