@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 from proconsul.app import build
 from proconsul.cluster import tls_files
 from proconsul.cluster.discovery.resolver import JoinResolver, split_host_port
-from proconsul.cluster.rate import Backoff
+from proconsul.cluster.rate import remote_backoff
 from proconsul.config.auto_config import FILE, received, received_token
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
@@ -36,7 +36,7 @@ async def configured(config: AgentConfig) -> AgentConfig:
 
     The first start retries until a server accepts. Later ones try once, because the JWT may have expired.
     """
-    tls, backoff = TlsContexts(build.tls_config(config)), Backoff()
+    tls, backoff = TlsContexts(build.tls_config(config)), remote_backoff()
     caller = InsecureCaller(tls, config.domain, config.addresses.rpc_bind[0])
     while (settings := await _request(config, caller)) is None:
         if received(config.data_dir).tree:

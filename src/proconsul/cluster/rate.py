@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.time_limit import wait_for_event
 
 RETRY_S_MIN = 0.25
@@ -47,18 +48,6 @@ class Signal:
         return await wait_for_event(self._event, timeout_s)
 
 
-class Backoff:
-    """A delay that doubles from `RETRY_S_MIN` to `max_s`. `hurry` ends a wait early."""
-
-    def __init__(self, hurry: Signal | None = None, max_s: float | None = None) -> None:
-        self._next, self._max_s = RETRY_S_MIN, max_s or RETRY_S_MAX
-        self._hurry = hurry or Signal()
-
-    def reset(self) -> None:
-        """Starts again with the shortest delay, after a success."""
-        self._next = RETRY_S_MIN
-
-    async def wait(self) -> None:
-        """Sleeps for the present delay and doubles it."""
-        delay, self._next = self._next, min(self._next * 2, self._max_s)
-        await self._hurry.wait(delay)
+def remote_backoff() -> Backoff:
+    """Returns a new backoff for calls to servers that may be unreachable for a long time."""
+    return Backoff(RETRY_S_MIN, RETRY_S_MAX)

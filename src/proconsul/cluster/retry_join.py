@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
+from proconsul.runtime.backoff import Backoff
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
@@ -57,8 +58,7 @@ async def retry_join(
     if not entries:
         return
     log.info("Joining cluster...: cluster=%s", cluster)
-    attempt = 0
-    delay = interval_s if attempts_max else min(FIRST_RETRY_S, interval_s)
+    backoff = Backoff(interval_s if attempts_max else FIRST_RETRY_S, interval_s, jitter=0)
     while True:
         try:
             found = await resolver.join_addresses(entries)
@@ -66,8 +66,8 @@ async def retry_join(
                 raise RetryJoinError("No servers to join")
             count = await join(found)
         except (ProconsulError, TimeoutError) as error:
-            attempt += 1
-            if attempts_max and attempt > attempts_max:
+            delay = backoff.fail()
+            if attempts_max and backoff.failures > attempts_max:
                 raise RetryJoinError(
                     f"agent: max join {cluster} retry exhausted, exiting"
                 ) from error
@@ -79,7 +79,6 @@ async def retry_join(
             )
             on_retry()
             await asyncio.sleep(delay)
-            delay = min(delay * 2, interval_s)
         else:
             log.info(
                 "Join cluster completed. Synced with initial agents: cluster=%s num_agents=%d",

@@ -18,7 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Backoff
+from proconsul.cluster.rate import remote_backoff
 from proconsul.domain.base import decode, encode
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
 from proconsul.mesh.ca.leaf import LeafManager
@@ -31,6 +31,7 @@ from proconsul.net.tls_config import AutoTls, TlsContexts
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
@@ -73,10 +74,9 @@ class AutoEncrypt:
         """Ask the servers until one gives a certificate."""
         request = self._leaf_request()
         key_pem, csr = await asyncio.to_thread(signing_request, request, UNKNOWN_TRUST_DOMAIN)
-        delay = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, rng=self._rng)
         while (found := await self._attempt(csr)) is None:
-            await asyncio.sleep(delay * self._rng.uniform(0.75, 1.25))
-            delay = min(delay * 2, RETRY_S_MAX)
+            await backoff.wait()
         cert = msgspec.structs.replace(found.issued_cert, private_key_pem=key_pem)
         self._first = cert
         roots = found.connect_ca_roots
@@ -133,7 +133,7 @@ class AutoEncrypt:
 
     async def keep_certificate(self, leaves: LeafManager) -> None:
         """Uses every new certificate. If the present one has expired, asks the servers as at the start."""
-        settings, backoff = self._settings, Backoff()
+        settings, backoff = self._settings, remote_backoff()
         index = 0
         while True:
             if self._first is not None:

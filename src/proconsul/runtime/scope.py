@@ -14,6 +14,8 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from proconsul.runtime.backoff import Backoff
+
 T = TypeVar("T")
 log = logging.getLogger("proconsul.supervisor")
 
@@ -68,22 +70,20 @@ class TaskScope:
         return self.spawn(name, self._supervised(name, loop))
 
     async def _supervised(self, name: str, loop: Callable[[], Awaitable[None]]) -> None:
-        delay = RESTART_DELAY_S_MIN
+        backoff = Backoff(RESTART_DELAY_S_MIN, RESTART_DELAY_S_MAX, jitter=0)
         clock = asyncio.get_running_loop().time
         while True:
             started = clock()
             try:
                 await loop()
                 return
-            except asyncio.CancelledError:
-                raise
             except Exception:
+                if clock() - started > RESTART_DELAY_S_MAX:
+                    backoff.reset()
+                delay = backoff.fail()
                 log.exception("loop %s/%s failed, restarting in %.1f s", self.name, name, delay)
             self.restarts[name] += 1
-            if clock() - started > RESTART_DELAY_S_MAX:
-                delay = RESTART_DELAY_S_MIN
             await asyncio.sleep(delay)
-            delay = min(delay * 2, RESTART_DELAY_S_MAX)
 
     def _done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)

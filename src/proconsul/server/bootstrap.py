@@ -16,6 +16,7 @@ from proconsul.raft.core.types import ConfigurationError
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.methods.operator import RaftStats
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.config import ServerConfig
 from proconsul.util.address import host_port
@@ -159,8 +160,8 @@ class Bootstrapper:
         """
         method = "Status.Peers" if may_vote(server) else "Status.RaftStats"
         body = encode(DCSpecificRequest(datacenter=self._identity.datacenter))
-        loop = asyncio.get_running_loop()
-        for attempt in range(PEER_QUERIES_MAX):
+        loop, backoff = asyncio.get_running_loop(), Backoff(first_s=0.2, max_s=5.0, jitter=0)
+        while backoff.failures < PEER_QUERIES_MAX:
             try:
                 response = await self._pool.rpc(
                     server.destination, method, body, loop.time() + PEER_QUERY_S
@@ -171,7 +172,7 @@ class Bootstrapper:
                     server.name,
                     error,
                 )
-                await asyncio.sleep(min(0.2 * 2**attempt, 5.0))
+                await backoff.wait()
             else:
                 if not may_vote(server):
                     return decode(response, RaftStats).last_index > 1

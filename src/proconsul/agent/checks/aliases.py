@@ -6,19 +6,28 @@ For this node they follow the local state, and for another node its checks in th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 
-import msgspec
+from msgspec.structs import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.checks.runner import Update
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
-from proconsul.domain.catalog.types import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    CRITICAL,
+    PASSING,
+    WARNING,
+    HealthCheck,
+    IndexedHealthChecks,
+)
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.reads.agent_cache.cache import ResolveAuthorizer
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.follow import follow
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -30,8 +39,8 @@ REFRESH_S = 60.0
 """The local state is read again after this time even if it reports no change."""
 QUERY_NS = 60 * 10**9
 MAX_STALE_NS = 15 * 10**9
-FAILURES_MIN = 3
-"""After so many failures in a row, the next attempt waits."""
+GRACE_S = 1.0
+"""After a failed query, the check keeps its status until another one fails this much later."""
 EXISTENCE_ATTEMPTS = 4
 PAUSE_S = 0.05
 """The least time between two evaluations of a local alias. Changes that come meanwhile count as one."""
@@ -141,22 +150,17 @@ class AliasChecks:
             max_query_time_ns=QUERY_NS,
             max_stale_duration_ns=MAX_STALE_NS,
         )
-        index = failures = 0
-        while True:
-            if failures > FAILURES_MIN:
-                await asyncio.sleep(QUERY_RETRY_S)
-            blocking = msgspec.structs.replace(request, min_query_index=index)
-            try:
-                response = await self._caller(methods.HEALTH_NODE_CHECKS, blocking)
-            except (ProconsulError, TimeoutError) as error:
-                failures, index = failures + 1, 0
-                if failures > 1:
-                    text = f"Failure checking aliased node or service: {error}"
-                    self._update(spec.check_id, CRITICAL, text)
-                else:
-                    await asyncio.sleep(1)
-                continue
-            failures, index = 0, max(response.index, 1)
+        backoff = Backoff(GRACE_S, QUERY_RETRY_S, jitter=0)
+
+        def fetch(index: int) -> Awaitable[IndexedHealthChecks]:
+            return self._caller(methods.HEALTH_NODE_CHECKS, replace(request, min_query_index=index))
+
+        def report(error: Exception) -> None:
+            if backoff.failures:
+                text = f"Failure checking aliased node or service: {error}"
+                self._update(spec.check_id, CRITICAL, text)
+
+        async for response in follow(fetch, report, backoff):
             await checkpoint()
             status, output, found = evaluate(spec, response.health_checks or ())
             if not found and not await self._exists(request, spec.how.alias_service):

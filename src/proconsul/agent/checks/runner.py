@@ -16,6 +16,7 @@ from typing import Any
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.local_state import LocalStateError
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scheduler import checkpoint, running_scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.clock import Rng
@@ -135,20 +136,20 @@ class _Probing:
         interval = max(spec.interval_s, INTERVAL_S_MIN)
         clock = asyncio.get_running_loop().time
         failing_since: float | None = None
-        retry = FIRST_RETRY_S
+        backoff = Backoff(FIRST_RETRY_S, FIRST_RETRY_S_MAX, jitter=0)
         while True:
             await checkpoint()
             status, output = await self._probes.probe(spec)
             self._report(status, output)
             # Quick retries must not use up `failures_before_critical`, which counts intervals.
             if status != CRITICAL or self._reported != CRITICAL:
-                failing_since, retry = None, FIRST_RETRY_S
+                failing_since = None
+                backoff.reset()
                 await asyncio.sleep(interval)
                 continue
             failing_since = clock() if failing_since is None else failing_since
             if clock() - failing_since < QUICK_RETRIES_S and not spec.how.script_args:
-                await asyncio.sleep(min(retry, interval))
-                retry = min(retry * 2, FIRST_RETRY_S_MAX)
+                await asyncio.sleep(min(backoff.fail(), interval))
             else:
                 await asyncio.sleep(interval * self._rng.uniform(0.9, 1))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -17,13 +17,13 @@ from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import StoredDefaults
 from proconsul.agent.sync.refusals import is_refusal
 from proconsul.agent.tokens import AgentTokens
-from proconsul.cluster.rate import Backoff
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh.config_entries.resolve import merged, request_for, takes_defaults
 from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.follow import follow
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -169,28 +169,22 @@ class CentralConfig:
         )
 
     async def _follow(self, registered: _Registered) -> None:
-        index, backoff = 0, Backoff(max_s=QUERY_RETRY_S)
-        service_id = registered.service.id
-        complaint = ""
-        while True:
+        service_id, complaint = registered.service.id, ""
+
+        def fetch(index: int) -> Awaitable[ServiceConfigResponse]:
             request = self._request(registered.service, registered.token, index)
-            try:
-                response = await self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
-            except (ProconsulError, TimeoutError) as error:
-                text = str(error) or type(error).__name__
-                if text != complaint:
-                    log.error(
-                        "error handling service update: error watching service config: %s", text
-                    )
-                complaint, index = text, 0
-                registered.is_cut_off = not is_refusal(error)
-                if is_refusal(error):
-                    registered.answered.set()
-                await backoff.wait()
-                continue
-            backoff.reset()
+            return self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+
+        def report(error: Exception) -> None:
+            nonlocal complaint
+            if (text := str(error) or type(error).__name__) != complaint:
+                log.error("error handling service update: error watching service config: %s", text)
+            complaint, registered.is_cut_off = text, not is_refusal(error)
+            if not registered.is_cut_off:
+                registered.answered.set()
+
+        async for response in follow(fetch, report):
             complaint, registered.is_cut_off = "", False
-            index = response.index
             before = merged(registered.service, self._defaults.get(service_id))
             self._keep(registered.service, response)
             after = merged(registered.service, response)

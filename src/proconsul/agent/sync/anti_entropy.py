@@ -26,6 +26,7 @@ from proconsul.domain.catalog.types import Node
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -72,8 +73,8 @@ class AntiEntropy:
         self._full_wanted = True
         self._next_full_at = 0.0
         """On the event loop's clock."""
-        self._retry_s = RETRY_S_MIN
-        self._unknown_token_s = UNKNOWN_TOKEN_S_MIN
+        self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, rng=rng)
+        self._unknown_token = Backoff(UNKNOWN_TOKEN_S_MIN, math.inf, rng=rng)
 
     def reconfigure(self, node_meta: Mapping[str, str]) -> None:
         """Give the node this metadata in the catalog from the next comparison on."""
@@ -143,7 +144,7 @@ class AntiEntropy:
             self._next_full_at = clock() + self._staggered_interval()
         due = self._unknown_tokens_due(clock(), full=full)
         self._next_full_at = min(self._next_full_at, due)
-        self._retry_s = RETRY_S_MIN
+        self._backoff.reset()
         return self._next_full_at
 
     async def _back_off(self, error: Exception) -> float:
@@ -155,8 +156,7 @@ class AntiEntropy:
             if errors.ACL_NOT_FOUND in str(error) and self._tokens.agent
             else "",
         )
-        retry_at = asyncio.get_running_loop().time() + self._retry_s * self._rng.uniform(0.75, 1.25)
-        self._retry_s = min(self._retry_s * 2, RETRY_S_MAX)
+        retry_at = asyncio.get_running_loop().time() + self._backoff.fail()
         # Changes that pile up meanwhile must not turn the backoff into a hot loop.
         await asyncio.sleep(RETRY_S_MIN)
         return retry_at
@@ -171,12 +171,9 @@ class AntiEntropy:
         `full`: this round tried such tokens again.
         """
         if not self._writer.has_unknown_token:
-            self._unknown_token_s = UNKNOWN_TOKEN_S_MIN
+            self._unknown_token.reset()
             return math.inf
-        due = now + self._unknown_token_s
-        if full:
-            self._unknown_token_s *= 2
-        return due
+        return now + (self._unknown_token.fail() if full else self._unknown_token.delay_s())
 
     async def _compare_if_allowed(self) -> ProconsulError | None:
         """Compare, or return why the servers do not let the agent's token read the catalog.

@@ -36,6 +36,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.runtime.backoff import Backoff
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.throttle import LogDeduplicator
 
@@ -96,19 +97,19 @@ class CertificateRenewer:
 
     async def run(self) -> None:
         """Checks in whenever it is necessary, and retries with backoff."""
-        pause_s, logged = RETRY_S_MIN, LogDeduplicator()
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.5, rng=self._rng)
+        logged = LogDeduplicator()
         while True:
             try:
                 await self._rescue()
                 if index := await self._check_in():
-                    pause_s = RETRY_S_MIN
+                    backoff.reset()
                     await self._wait(index)
             except (ProconsulError, OSError) as error:
                 # The first failures are usual while the agent starts, or during an election.
-                if pause_s > 4 * RETRY_S_MIN and logged.should_log("", time.monotonic()):
+                if backoff.failures > 2 and logged.should_log("", time.monotonic()):
                     log.warning("cannot check in with the agents' CA: %s", str(error) or "timeout")
-                await asyncio.sleep(self._rng.uniform(pause_s / 2, pause_s))
-                pause_s = min(2 * pause_s, RETRY_S_MAX)
+                await backoff.wait()
 
     def _seconds_until(self, share: float) -> float:
         """Returns the time until this share of the certificate's life is over; 0 if it is not valid."""

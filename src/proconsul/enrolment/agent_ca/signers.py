@@ -33,11 +33,12 @@ from proconsul.pki.certificates import load_certificate, pem_of, utc
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
+from proconsul.rpc.follow import follow
 from proconsul.rpc.table import Call
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.agent_ca")
@@ -136,20 +137,23 @@ class Signers:
 
     async def follow_primary(self) -> None:
         """A leader routine of secondaries. It copies the primary's `Trust`, and gets a signer for it."""
-        context, index, logged = self._context, 0, LogDeduplicator()
+        context, logged = self._context, LogDeduplicator()
         keys: dict[Root, str] = {}  # kept over failed attempts, which would each add a signer
-        while True:
+
+        async def copy(index: int) -> TrustResponse:
             primary = context.config.identity.primary_datacenter
             request = DCSpecificRequest(datacenter=primary, min_query_index=index)
-            try:
-                response = await context.call(methods.AGENT_CA_TRUST, request)
-                await self._adopt(response.trust, keys)
-                index, keys = response.index, {}
-            except (ProconsulError, TimeoutError) as error:
-                if logged.should_log("", asyncio.get_running_loop().time()):
-                    log.warning("cannot follow the agents' CA of %s: %s", primary, error)
-                index = 0
-                await asyncio.sleep(RETRY_S)
+            response = await context.call(methods.AGENT_CA_TRUST, request)
+            await self._adopt(response.trust, keys)
+            return response
+
+        def report(error: Exception) -> None:
+            if logged.should_log("", asyncio.get_running_loop().time()):
+                primary = context.config.identity.primary_datacenter
+                log.warning("cannot follow the agents' CA of %s: %s", primary, error)
+
+        async for _ in follow(copy, report, Backoff(RETRY_S, RETRY_S)):
+            keys.clear()
 
     async def _adopt(self, trust: Trust, keys: dict[Root, str]) -> None:
         context = self._context

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Sequence
 from itertools import accumulate
 
-from proconsul.cluster.rate import Backoff
+from proconsul.cluster.rate import remote_backoff
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import DomainError
@@ -82,7 +82,7 @@ class FederationStateAntiEntropy:
 
     async def run(self) -> None:
         """Publishes changes until it is cancelled."""
-        backoff = Backoff(self._server.primary_appeared)
+        backoff = remote_backoff()
         sent: list[CheckServiceNode] | None = None
         sent_at = 0.0
         complained = ""
@@ -109,7 +109,7 @@ class FederationStateAntiEntropy:
                         error,
                         token_hint(complained),
                     )
-                await backoff.wait()
+                await self._server.primary_appeared.wait(backoff.fail())
             else:
                 log.info("federation state anti-entropy synced: %d gateways", len(gateways))
                 sent, sent_at, complained = gateways, clock(), ""

@@ -10,6 +10,7 @@ from proconsul.cluster.rate import RETRY_S_MAX, RETRY_S_MIN, Signal
 from proconsul.cluster.retry_join import JoinFunction, Resolver
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.federation.transport.names import wan_join_address
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
 
@@ -43,7 +44,7 @@ class WanJoiner:
     ) -> None:
         """`errors` is kept filled with the last error for each datacenter that is still wanted."""
         self._wanted, self._join, self._changed = wanted, join, changed
-        self._next: dict[str, tuple[float, float]] = {}
+        self._next: dict[str, tuple[float, Backoff]] = {}
         self._complaints = {} if errors is None else errors
 
     async def run(self) -> None:
@@ -55,13 +56,13 @@ class WanJoiner:
             for joined in self._complaints.keys() - wanted:
                 del self._complaints[joined]
             for datacenter in wanted:
-                due, delay = self._next.get(datacenter, (0.0, RETRY_S_MIN))
+                due, backoff = self._next.get(datacenter, (0.0, Backoff(RETRY_S_MIN, RETRY_S_MAX)))
                 if clock() < due:
                     continue
                 if await self._attempt(datacenter):
                     self._next.pop(datacenter, None)
                 else:
-                    self._next[datacenter] = (clock() + delay, min(delay * 2, RETRY_S_MAX))
+                    self._next[datacenter] = (clock() + backoff.fail(), backoff)
             soonest = min((due for due, _ in self._next.values()), default=clock() + WAN_CHECK_S)
             if await self._changed.wait(max(RETRY_S_MIN / 4, min(WAN_CHECK_S, soonest - clock()))):
                 self._next.clear()

@@ -31,6 +31,7 @@ from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import Rng
@@ -337,9 +338,11 @@ class LeafManager:
         name = entry.request.service or entry.request.agent
         level = logging.DEBUG if entry.failures else logging.WARNING
         log.log(level, "leaf certificate of %s cannot be renewed, will retry: %s", name, error)
-        delay = min(RETRY_S_MIN * 2**entry.failures, RETRY_S_MAX)
-        entry.failures = min(entry.failures + 1, 16)
-        entry.forced_at = entry.renew_at = now + self._rng.uniform(delay / 2, delay)
+        backoff = Backoff(
+            RETRY_S_MIN, RETRY_S_MAX, jitter=0.5, rng=self._rng, failures=entry.failures
+        )
+        entry.failures += 1
+        entry.forced_at = entry.renew_at = now + backoff.delay_s()
 
     async def _trusted(self, roots: IndexedCARoots) -> frozenset[str]:
         """The key ids of the trusted roots."""

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.vault_keys import VaultKey
 from proconsul.rpc.blocking import next_change
+from proconsul.runtime.backoff import Backoff
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -22,14 +23,15 @@ async def repeat(
     authority: CertificateAuthority, step: Callable[[CertificateAuthority], Awaitable[float]]
 ) -> None:
     """Runs `step` again after the seconds that it returns, or when the CA changes."""
-    retry_s = RETRY_S_MIN
+    backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
     while True:
         _, _, watch = authority.context.store.connect.roots_and_config()
         try:
-            wait_s, retry_s = await step(authority), RETRY_S_MIN
+            wait_s = await step(authority)
+            backoff.reset()
         except (ProconsulError, TimeoutError) as error:
             log.error("the CA cannot use Vault, will retry: %s", error)
-            wait_s, retry_s = retry_s, min(2 * retry_s, RETRY_S_MAX)
+            wait_s = backoff.fail()
         await next_change([watch], wait_s)
 
 

@@ -21,6 +21,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
@@ -36,7 +37,7 @@ FAILURES_MAX = 3
 OPTIONAL_TIMEOUT_S = 1.0
 """How long a proxy waits for a first result that it can do without."""
 REFUSALS_MAX = 6
-"""Proxies go on without a query that has failed this often in a row (3 s) although the servers work."""
+"""Proxies go on without a query that has failed this often in a row (2 to 3 s) although servers work."""
 _OUTAGES = (
     errors.NO_LEADER,
     errors.NO_SERVERS,
@@ -103,7 +104,7 @@ class ProxyQuery:
     def __init__(self, queries: ProxyQueries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
         self._caller, self._tests_token = queries.caller, True
-        self._failures = self._refusals = 0
+        self._backoff, self._refusals = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
         """The newest result; None before the first."""
@@ -120,19 +121,19 @@ class ProxyQuery:
 
     async def run(self, key: QueryKey) -> None:
         """Fetches until it is cancelled."""
-        delay_s, self.index = RETRY_S_MIN, 0
+        self.index = 0
         while True:
             try:
                 value = await key.fetch(self, *key.arguments)
             except Exception as error:
+                delay_s = self._backoff.fail()
                 self._note_failure(key, error)
                 if not isinstance(error, ProconsulError | TimeoutError):
                     raise  # the supervisor logs it, and starts the query again
                 await asyncio.sleep(delay_s)
-                delay_s = min(delay_s * 2, RETRY_S_MAX)
                 continue
-            self._failures = self._refusals = 0
-            delay_s, self.is_token_unknown, self.is_revoked = RETRY_S_MIN, False, False
+            self._backoff.reset()
+            self._refusals, self.is_token_unknown, self.is_revoked = 0, False, False
             if value != self.value:
                 self.value = value
                 self._announce()
@@ -170,11 +171,11 @@ class ProxyQuery:
             asyncio.get_running_loop().call_later(OPTIONAL_TIMEOUT_S, self._settle)
 
     def _note_failure(self, key: QueryKey, error: Exception) -> None:
-        self._failures, self.index = self._failures + 1, 0
+        self.index = 0
         self._refusals = 0 if _is_outage(error) else self._refusals + 1
         is_denied = errors.is_permission_denied(error)
         log.log(
-            logging.WARNING if self._failures == FAILURES_MAX else logging.DEBUG,
+            logging.WARNING if self._backoff.failures == FAILURES_MAX else logging.DEBUG,
             "a query for proxies fails, and is repeated: query=%s about=%s error=%s%s",
             key.fetch.__name__,
             ",".join(argument for argument in key.arguments if isinstance(argument, str)),

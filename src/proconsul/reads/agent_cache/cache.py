@@ -34,6 +34,7 @@ from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import QueryT, ResponseT
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
@@ -263,8 +264,8 @@ class Cache:
                 return
             if not entry.kind.refresh:
                 return
-            if (delay := self._backoff_s(entry.failures)) > 0:
-                await asyncio.sleep(delay)
+            if entry.failures > BACKOFF_AFTER:
+                await Backoff(QUERY_RETRY_S, QUERY_RETRY_S, jitter=0.5, rng=self._rng).wait()
 
     @staticmethod
     def _should_keep(entry: CacheEntry) -> bool:
@@ -313,11 +314,6 @@ class Cache:
     def _count(self, kind: CacheType, what: str) -> None:
         self._metrics.incr(f"consul.cache.{what}", 1)
         self._metrics.incr(f"consul.cache.{kind.name}.{what}", 1)
-
-    def _backoff_s(self, failures: int) -> float:
-        if failures <= BACKOFF_AFTER:
-            return 0.0
-        return self._rng.uniform(QUERY_RETRY_S / 2, QUERY_RETRY_S)
 
     # -- the end of entries
 

@@ -14,6 +14,7 @@ from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.streaming.publisher import Event, EventPublisher, SubscriptionResetError
 from proconsul.server.streaming.topics import Subject, Topic
@@ -54,19 +55,18 @@ async def remote_events(
     options = {"token": token, "datacenter": datacenter, "max_query_time_ns": REMOTE_WAIT_NS}
     index, held = await _query(call, subject, **options, allow_stale=True)
     yield Event(index, True, held, [])
-    clock, backoff_s = asyncio.get_running_loop().time, BACKOFF_S_MIN
+    clock, backoff = asyncio.get_running_loop().time, Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
     while True:
-        earliest_retry = clock() + backoff_s
+        began = clock()
         new, rows = await _query(call, subject, **options, allow_stale=True, min_query_index=index)
         if new < index:  # the leader knows whether this is a restore or a follower that lags
             new, rows = await _query(call, subject, **options)
         event = await run_steps(_delta(subject, held, rows, new), internal=True)
         if event.upserts or event.deletes or new != index:
-            backoff_s = BACKOFF_S_MIN
+            backoff.reset()
             yield event
         else:
-            backoff_s = min(2 * backoff_s, BACKOFF_S_MAX)
-            await asyncio.sleep(max(0, earliest_retry - clock()))
+            await asyncio.sleep(max(0, began + backoff.fail() - clock()))
         index, held = new, rows
 
 

@@ -17,7 +17,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
-from proconsul.cluster.rate import Backoff, RateLimiter, Signal
+from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
 from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -208,7 +208,7 @@ class Replicator:
 
     async def run(self) -> None:
         """Replicates until it is cancelled. Each term of leadership starts with a full comparison."""
-        backoff = Backoff(self._source.appeared)
+        backoff = remote_backoff()
         status = self.status = ReplicationStatus(running=True)
         try:
             while True:
@@ -219,7 +219,7 @@ class Replicator:
                 except (ProconsulError, TimeoutError) as error:
                     self._failed(error)
                     async with self._until_token_changes(token):
-                        await backoff.wait()
+                        await self._source.appeared.wait(backoff.fail())
                 else:
                     backoff.reset()
         finally:

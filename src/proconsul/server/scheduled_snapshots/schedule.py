@@ -18,6 +18,7 @@ from proconsul.domain.operator.scheduled_snapshots import (
 )
 from proconsul.domain.system_metadata import Record
 from proconsul.raft.node import RaftNode
+from proconsul.runtime.backoff import Backoff
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
@@ -148,8 +149,10 @@ class ScheduledSnapshots:
             if wait_s > 0 or not schedule.enabled:
                 await self._changed.wait(min(wait_s, CHECK_S))
             elif not await self._attempt(schedule) and schedule is self._schedule:
-                backoff_s = RETRY_S_MIN * 2 ** min(self._state.failures - 1, 10)
-                self._retry_at = clock() + min(backoff_s, RETRY_S_MAX, schedule.interval_s)
+                backoff = Backoff(
+                    RETRY_S_MIN, RETRY_S_MAX, jitter=0, failures=self._state.failures - 1
+                )
+                self._retry_at = clock() + min(backoff.delay_s(), schedule.interval_s)
 
     async def _replicate(self) -> None:
         series = self._state.series or self._context.rng.randbytes(4).hex()

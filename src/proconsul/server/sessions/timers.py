@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 
 from proconsul.domain.kv.session import SESSION_DESTROY, Session, SessionRequest
 from proconsul.domain.log.messages import MessageType
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
@@ -81,12 +83,13 @@ class SessionTimers:
             datacenter=self._context.datacenter, op=SESSION_DESTROY, session=Session(id=session_id)
         )
         await checkpoint()  # after an election, all sessions that nobody renews expire together
-        for attempt in range(ATTEMPTS_MAX):
+        backoff = Backoff(RETRY_S, math.inf)
+        while backoff.failures < ATTEMPTS_MAX:
             try:
                 await self._context.apply(MessageType.SESSION, request)
             except (ProconsulError, TimeoutError) as error:
                 log.error("Invalidation failed: session=%s error=%s", session_id, error)
-                await asyncio.sleep(RETRY_S * 2**attempt)
+                await backoff.wait()
             else:
                 log.debug("Session TTL expired: session=%s", session_id)
                 return

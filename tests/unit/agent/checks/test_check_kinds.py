@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.agent.checks import aliases as alias_checks
 from proconsul.agent.checks.aliases import AliasChecks, evaluate
 from proconsul.agent.checks.docker import DockerHost, parse_host, run_in_container
 from proconsul.agent.checks.network import ProbeError
@@ -287,8 +286,7 @@ def test_an_alias_of_its_own_node_recovers() -> None:
     follow(check_spec("a", alias_service="web"), act)
 
 
-def test_aliases_of_other_nodes_ask_the_catalog(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(alias_checks, "FAILURES_MIN", 9)
+def test_aliases_of_other_nodes_ask_the_catalog() -> None:
     catalog = Catalog()
     catalog.answers = [
         c.IndexedHealthChecks(index=7, health_checks=[check(c.WARNING, "web")]),

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from proconsul.cluster import rate
-from proconsul.cluster.rate import Backoff, RateLimiter, Signal
+from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import (
     FederationState,
@@ -392,7 +392,7 @@ def test_pace_of_rounds() -> None:
 def test_backoff_is_bounded_and_can_be_hurried() -> None:
     async def main() -> None:
         signal = Signal()
-        backoff = Backoff(signal)
+        backoff = remote_backoff()
         loop = asyncio.get_running_loop()
         started = loop.time()
         for _ in range(5):

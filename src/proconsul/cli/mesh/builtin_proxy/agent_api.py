@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from proconsul.cli.client import ApiError, Client, Query
 from proconsul.cli.errors import CommandError
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
@@ -52,7 +53,7 @@ class AgentApi:
         If the request or `changed` fails, that is logged and the query starts again.
         """
         position: Query = {}
-        pause_s = PAUSE_S
+        backoff = Backoff(PAUSE_S, RETRY_S_MAX)
         while True:
             request = partial(self._client.get_indexed, path, {**query, **position})
             try:
@@ -62,8 +63,9 @@ class AgentApi:
                     raise ApiError("the agent does not know it", 404)
                 await changed(response)
                 after = {"index": index} if index else {"hash": response.get("ContentHash", "")}
-                position, pause_s = {"index": 1, "wait": f"{WAIT_S}s", **after}, PAUSE_S
+                position = {"index": 1, "wait": f"{WAIT_S}s", **after}
+                backoff.reset()
             except (CommandError, ProconsulError, OSError) as error:
                 log.warning("cannot follow %s, trying again: %s", path, error)
-                position, pause_s = {}, min(2 * pause_s, RETRY_S_MAX)
-            await asyncio.sleep(pause_s)
+                position = {}
+            await backoff.wait()
