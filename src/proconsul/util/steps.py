@@ -7,7 +7,7 @@ Only loops that grow with the state are written in this way. Everything else is 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TypeAlias, TypeVar
 
@@ -48,3 +48,8 @@ def map_rows(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
         made += [make(row) for row in batch]
         yield
     return made
+
+
+def batched(rows: Sequence[T], size: int) -> Iterator[list[T]]:
+    """Yields lists of `size` rows, the last one shorter, like `itertools.batched` of Python 3.12."""
+    return (list(rows[start : start + size]) for start in range(0, len(rows), size))

@@ -50,6 +50,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import TxnOutcome
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import batched
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -209,8 +210,7 @@ class IntentionReplica:
                     refused.append((entry, error))
 
         progress.begin(len(entries))
-        for start in range(0, len(entries), _ENTRIES_PER_APPLY):
-            batch = entries[start : start + _ENTRIES_PER_APPLY]
+        for batch in batched(entries, _ENTRIES_PER_APPLY):
             await progress.apply(partial(apply, batch), len(batch))
         return refused
 

@@ -39,11 +39,7 @@ class DirectDialer:
             raise HopError(
                 DialStage.RPC, to.datacenter, f"{purpose.alpn} exists through mesh gateways only"
             )
-        local = (self._source, 0) if self._source else None
-        try:
-            stream: PushStream = await connect(to.address, deadline, local)
-        except ConnectError as error:
-            raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
+        stream = await connect_to_server(to, self._source, deadline)
         try:
             stream = await self._start_tls(stream, to, deadline)
             await stream.write(bytes((purpose.type_byte,)))
@@ -74,6 +70,14 @@ class DirectDialer:
             server_name=name,
             needed_name=needed,
         )
+
+
+async def connect_to_server(to: Destination, source: str | None, deadline: float) -> PushStream:
+    """Opens a TCP connection from the IP address `source`, or from any. Raises `HopError`."""
+    try:
+        return await connect(to.address, deadline, (source, 0) if source else None)
+    except ConnectError as error:
+        raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
 
 
 def _name(to: Destination) -> str:

@@ -11,11 +11,11 @@ import asyncio
 from proconsul.domain.federation.server_names import server_name
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream
-from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
 from proconsul.rpc.client.connection import RpcClientStream
+from proconsul.rpc.client.direct_dialer import connect_to_server
 from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage, HopError
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.server.session import Dispatch
@@ -49,11 +49,7 @@ class InsecureCaller:
 
         Raises `HopError`, `RemoteError`, `TransportError` or `TimeoutError`.
         """
-        local = (self._source, 0) if self._source else None
-        try:
-            stream: PushStream = await connect(to.address, deadline, local)
-        except ConnectError as error:
-            raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
+        stream = await connect_to_server(to, self._source, deadline)
         try:
             secure = await self._start_tls(stream, to, deadline)
             async with asyncio.timeout_at(deadline):

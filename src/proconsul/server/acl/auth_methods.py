@@ -16,6 +16,7 @@ from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS
 from proconsul.util.goduration import format_duration_ns
+from proconsul.util.steps import batched
 
 
 class AuthMethods:
@@ -114,8 +115,8 @@ class AuthMethods:
             local=method.is_global, global_=not method.is_global, method=method.name
         )
         ids = [token.accessor_id for token in (await run_steps(query)).value]
-        for start in range(0, len(ids), BATCH_DELETES_MAX):
-            command = r.ACLTokenBatchDeleteRequest(ids[start : start + BATCH_DELETES_MAX])
+        for batch in batched(ids, BATCH_DELETES_MAX):
+            command = r.ACLTokenBatchDeleteRequest(batch)
             await self._context.apply(MessageType.ACL_TOKEN_DELETE, command)
 
     async def _revoke_in_new_primary(self, method: t.ACLAuthMethod, secret: str) -> None:

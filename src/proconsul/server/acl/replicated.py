@@ -7,7 +7,7 @@ Each class reads one kind in the primary and in our own state, and makes the com
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol, TypeVar
 
 from msgspec import UNSET
@@ -26,6 +26,7 @@ from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.table import POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import batched
 from proconsul.wire.gotime import decode_time
 
 log = logging.getLogger("proconsul.replication")
@@ -104,7 +105,7 @@ class ReplicatedPolicies:
         self, ids: list[str], _listed: Sequence[Any], secret: str
     ) -> Sequence[t.ACLPolicy]:
         policies: list[t.ACLPolicy] = []
-        for some in _id_batches(ids):
+        for some in batched(ids, READ_IDS_MAX):
             response = await self._context.primary.read(
                 methods.ACL_POLICY_BATCH_READ,
                 r.ACLPolicyBatchGetRequest(token=secret, policy_ids=some),
@@ -199,7 +200,7 @@ class ReplicatedTokens:
         self, ids: list[str], _listed: Sequence[Any], secret: str
     ) -> Sequence[t.ACLToken]:
         tokens: list[t.ACLToken] = []
-        for some in _id_batches(ids):
+        for some in batched(ids, READ_IDS_MAX):
             tokens += await self._unredacted(some, secret)
         return tokens
 
@@ -276,10 +277,6 @@ def _identities(row: t.ACLRole | t.ACLToken | t.ACLTokenListStub) -> list[object
 
 def _ids(links: list[t.ACLLink] | None) -> list[str]:
     return [link.id for link in links or ()]
-
-
-def _id_batches(ids: list[str]) -> Iterator[list[str]]:
-    return (ids[start : start + READ_IDS_MAX] for start in range(0, len(ids), READ_IDS_MAX))
 
 
 def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) -> list[Named]:

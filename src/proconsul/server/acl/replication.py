@@ -30,7 +30,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, batched
 
 S = TypeVar("S")
 
@@ -125,8 +125,7 @@ class AclReplica:
         updates = todo.updates
         progress.begin(len(todo.deletes) + len(updates))
         with _naming(f"delete local ACL {kind.plural}"):
-            for start in range(0, len(todo.deletes), BATCH_DELETES_MAX):
-                ids = todo.deletes[start : start + BATCH_DELETES_MAX]
+            for ids in batched(todo.deletes, BATCH_DELETES_MAX):
                 await progress.apply(partial(self._context.apply, *kind.deletion(ids)), len(ids))
                 progress.log_deleted(ids)
         updates = [*kind.displaced(updates), *updates]

@@ -21,6 +21,7 @@ from proconsul.server.reads import RequestError, Scanner, read, refuse, select_r
 from proconsul.state.coordinates import is_valid
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
+from proconsul.util.steps import batched
 
 log = logging.getLogger("proconsul.coordinate")
 
@@ -77,8 +78,7 @@ class Coordinates:
                 log.warning("Discarded coordinate updates: number_discarded=%d", self._discarded)
                 self._discarded = 0
             try:
-                for start in range(0, len(pending), COORDINATE_BATCH):
-                    batch = pending[start : start + COORDINATE_BATCH]
+                for batch in batched(pending, COORDINATE_BATCH):
                     await self._context.apply(
                         MessageType.COORDINATE_BATCH_UPDATE, batch, may_ignore=True
                     )

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -149,7 +148,7 @@ class Execution:
                 query=query,
                 limit=request.limit,
                 connect=request.connect,
-                **_options(request),
+                **request.options(),
             )
             try:
                 response = await self._context.call_datacenter(
@@ -173,7 +172,3 @@ class Execution:
     def _others(self, failover: q.QueryDatacenterOptions) -> Sequence[str]:
         nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
         return failover.among(nearest)
-
-
-def _options(request: QueryOptions) -> dict[str, Any]:
-    return {name: getattr(request, name) for name in QueryOptions.__struct_fields__}

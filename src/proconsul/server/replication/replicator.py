@@ -21,6 +21,7 @@ from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
 from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import batched
 
 Rows = TypeVar("Rows")
 
@@ -165,8 +166,7 @@ class RoundProgress:
 
     def log_deleted(self, names: Sequence[str]) -> None:
         """Logs the rows that were just deleted. The names must not be secrets."""
-        for start in range(0, len(names), NAMES_PER_LINE):
-            batch = list(names[start : start + NAMES_PER_LINE])
+        for batch in batched(names, NAMES_PER_LINE):
             self.log.info("deleted rows that the primary no longer has: %r", batch)
 
     def begin(self, rows: int) -> None:

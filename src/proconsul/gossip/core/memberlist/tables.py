@@ -5,12 +5,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from itertools import islice
 
 from proconsul.gossip.core.memberlist.membership import Membership
 from proconsul.gossip.core.memberlist.types import Delegate, GossipNode
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, batched
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 
@@ -49,7 +49,7 @@ class TableExchange:
         if error is not None:
             return error
         cost, solicited = 0, solicited and not self._membership.is_large_cluster
-        for batch in _batches(message.rows, _MERGED_PER_CALL):
+        for batch in batched(message.rows, _MERGED_PER_CALL):
             cost += len(batch) + _CHANGED_ROW_COST * self._membership.merge(
                 batch, self.now, solicited=solicited
             )
@@ -63,7 +63,7 @@ class TableExchange:
     def _incompatible(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
         """Returns why the versions do not fit ours, or None. Rows with equal versions are compared once."""
         different: dict[tuple[bytes, NodeState], NodeRow] = {}
-        for batch in _batches(rows, _COMPARE_BATCH):
+        for batch in batched(rows, _COMPARE_BATCH):
             different.update(((row.versions, row.state), row) for row in batch)
             if len(different) > _VERSIONS_MAX:
                 return f"the nodes have more than {_VERSIONS_MAX} different versions"
@@ -73,7 +73,7 @@ class TableExchange:
 
     def _refusal(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
         """Returns why the delegate does not let these nodes join, or None."""
-        for batch in _batches(rows, _VALIDATE_BATCH):
+        for batch in batched(rows, _VALIDATE_BATCH):
             nodes = [
                 GossipNode(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
                 for r in batch
@@ -83,7 +83,3 @@ class TableExchange:
             if len(batch) == _VALIDATE_BATCH:
                 yield
         return None
-
-
-def _batches(rows: Sequence[NodeRow], size: int) -> Iterator[Sequence[NodeRow]]:
-    return (rows[at : at + size] for at in range(0, len(rows), size))

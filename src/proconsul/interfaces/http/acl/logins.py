@@ -39,7 +39,7 @@ async def logout(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/acl/logout"""
     if not api.token(req):
         raise HttpError(401, "Supplied token does not exist")
-    await api.agent.rpc(methods.ACL_LOGOUT, r.ACLLogoutRequest(**_options(api, req)))
+    await api.agent.rpc(methods.ACL_LOGOUT, r.ACLLogoutRequest(**api.write_options(req)))
     return api.json(req, True)
 
 
@@ -59,7 +59,7 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
     if not req.rest:
         raise refused("Missing binding rule ID")
     if req.request.method == "DELETE":
-        gone = r.ACLBindingRuleDeleteRequest(binding_rule_id=req.rest, **_options(api, req))
+        gone = r.ACLBindingRuleDeleteRequest(binding_rule_id=req.rest, **api.write_options(req))
         return await delete_row(api, req, methods.ACL_BINDING_RULE_DELETE, gone, "binding rule")
     options = query_options(req, api.config)
     request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
@@ -84,7 +84,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
     if not req.rest:
         raise refused("Missing auth method name")
     if req.request.method == "DELETE":
-        gone = r.ACLAuthMethodDeleteRequest(auth_method_name=req.rest, **_options(api, req))
+        gone = r.ACLAuthMethodDeleteRequest(auth_method_name=req.rest, **api.write_options(req))
         return await delete_row(api, req, methods.ACL_AUTH_METHOD_DELETE, gone, "auth method")
     options = query_options(req, api.config)
     request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
@@ -100,7 +100,7 @@ async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
     if row.id not in ("", req.rest):
         raise refused("BindingRule ID in URL and payload do not match")
     request = r.ACLBindingRuleSetRequest(
-        binding_rule=replace(row, id=req.rest), **_options(api, req)
+        binding_rule=replace(row, id=req.rest), **api.write_options(req)
     )
     stored = await api.agent.rpc(methods.ACL_BINDING_RULE_SET, request)
     return api.json(req, json_view(stored))
@@ -112,10 +112,6 @@ async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
     if req.rest and row.name not in ("", req.rest):
         raise refused("AuthMethod Name in URL and payload do not match")
     row = replace(row, name=row.name or req.rest)
-    request = r.ACLAuthMethodSetRequest(auth_method=row, **_options(api, req))
+    request = r.ACLAuthMethodSetRequest(auth_method=row, **api.write_options(req))
     stored = await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)
     return api.json(req, json_view(stored))
-
-
-def _options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
-    return {"datacenter": api.datacenter(req), "token": api.token(req)}
