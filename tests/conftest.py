@@ -24,7 +24,12 @@ if TYPE_CHECKING:
     from proconsul.testing.datacenters.world import World
     from proconsul.testing.worlds import Worlds
 
-pytest_plugins = ("pytester", "proconsul.testing.worlds", "proconsul.testing.required")
+pytest_plugins = (
+    "pytester",
+    "proconsul.testing.worlds",
+    "proconsul.testing.required",
+    "tests.support.event_loops",
+)
 
 # Agents that tests start would compile half a second's worth of modules each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -60,12 +65,6 @@ def pytest_sessionfinish() -> None:
     """Saves the data of `make coverage` early, because xdist kills a worker that needs 10 s to exit."""
     if "COVERAGE_PROCESS_START" in os.environ:
         sys.modules["coverage"].Coverage.current().save()
-
-
-@pytest.fixture(scope="session")
-def anyio_backend() -> tuple[str, dict[str, object]]:
-    """Runs `async def` tests on uvloop, like the agent."""
-    return "asyncio", {"use_uvloop": True}
 
 
 @pytest.fixture(scope="module", autouse=True)

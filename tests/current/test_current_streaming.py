@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import signal
@@ -23,18 +22,21 @@ from tests.interop.agent_support import Agents, current, ready, until
 from tests.interop.quorum_support import Cluster
 from tests.support.streaming_samples import RECORDING, assert_same_events, record
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(600),
+    pytest.mark.asyncio_loop,
+]
 
 
-def test_rows_are_encoded_as_consul_does(tmp_path: Path) -> None:
+async def test_rows_are_encoded_as_consul_does(tmp_path: Path) -> None:
     agents, is_recording = Agents(tmp_path), bool(os.environ.get("PROCONSUL_RECORD"))
     try:
         server = ready(agents.server(current(), "s1"))
         legacy = {"SourceName": "a", "DestinationName": "z", "Action": "allow", "Meta": {"a": "b"}}
         until(lambda: server.request("POST", "/v1/connect/intentions", legacy)[0] == 200)
-        recording = asyncio.run(
-            record((server.address, 8300), server.put, 4 if is_recording else 50)
-        )
+        recording = await record((server.address, 8300), server.put, 4 if is_recording else 50)
     finally:
         agents.close()
     if is_recording:

@@ -27,6 +27,7 @@ from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.testing.datacenters.world import World
 from tests.e2e.deployments import normal
+from tests.support.blocking import run_blocking
 
 BEAT_S = 0.05
 WAIT_TIMEOUT_S = 10.0
@@ -97,7 +98,7 @@ class Applications(threading.Thread):
 
     @override
     def run(self) -> None:
-        asyncio.run(self._run())
+        run_blocking(self._run())
 
     def close(self) -> None:
         self._stopped.set()

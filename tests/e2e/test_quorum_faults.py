@@ -23,7 +23,12 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import QUIET_MACHINE
 from tests.e2e.quorum_load import Load
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(360),
+    pytest.mark.asyncio_loop,
+]
 
 GAP_S_MAX = 15 * ELECTION_TIMEOUT_S
 """This is ten times the normal duration. The speed of elections is evaluated by comparison instead."""
@@ -134,7 +139,7 @@ async def _run(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
     ("servers", "clients", "steps"),
     [(3, 2, _ONE), pytest.param(5, 0, _TWO, marks=pytest.mark.soak)],
 )
-def test_nothing_is_lost_and_writes_go_on(
+async def test_nothing_is_lost_and_writes_go_on(
     worlds: Worlds, servers: int, clients: int, steps: Sequence[Step]
 ) -> None:
     seed = int(os.environ.get("QUORUM_SEED", "0")) or random.randrange(1, 1 << 32)
@@ -148,7 +153,7 @@ def test_nothing_is_lost_and_writes_go_on(
         ]
         quorums = [Quorum(Load(world, rng)) for world in started]
         try:
-            asyncio.run(_run(quorums, order))
+            await _run(quorums, order)
         finally:
             for quorum, program in zip(quorums, programs, strict=True):
                 quorum.show(program.value)
@@ -164,7 +169,7 @@ def test_nothing_is_lost_and_writes_go_on(
 
 
 @pytest.mark.parametrize("how", ["leave", "SIGTERM"])
-def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
+async def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
     with worlds(WITH_DEFAULTS) as world:
         load = Load(world, random.Random(0))
 
@@ -182,19 +187,21 @@ def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
                 await asyncio.sleep(CALM_S)
                 return world.agent(leader).log.read_text(), load.longest_gap(start, clock())
 
-        log, gap = asyncio.run(main())
+        log, gap = await main()
         print(f"[measured] {how} of the leader: no write for {gap:.3f} s")
         assert "leadership handed over" in log, "nobody has to notice its silence"
         if QUIET_MACHINE:
             assert gap < PRESENT_S
-        lost, there = asyncio.run(load.kept())
+        lost, there = await load.kept()
         assert not lost
         assert not there
         assert_linearizable(load.history)
 
 
 @pytest.mark.soak
-def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(worlds: Worlds) -> None:
+async def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(
+    worlds: Worlds,
+) -> None:
     with worlds(WITH_DEFAULTS) as world:
         load, faults = Load(world, random.Random(0)), Faults(world)
 
@@ -212,6 +219,6 @@ def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(worlds:
                 terms.append(await load.term(await load.settled()))
                 return terms, load.longest_gap(healing, clock())
 
-        terms, gap = asyncio.run(main())
+        terms, gap = await main()
         print(f"[measured] return of a follower: no write for {gap:.3f} s")
         assert terms[0] == terms[1], "there was an election"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import http.client
 import json
 import re
@@ -21,6 +20,7 @@ from proconsul.pki import agent_ca
 from scripts.references.routes import Operation, areas
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, STEADY, Agents, until
+from tests.support.blocking import run_blocking
 from tests.support.issuer_support import Issuer, public_pem
 
 OPERATIONS = {operation.name: operation for area in areas() for operation in area.operations}
@@ -108,7 +108,7 @@ class DocumentedWorld:
         line = until(lambda: call_json(self.server, "PUT", invite.path, invite.send))["Line"]
         key, address = agent_ca.new_key(), (self.client.address, 8301)
         applicant = Applicant("app1", ("client",), address, agent_ca.signing_request(key))
-        enrolment = asyncio.run(enrol(InvitationLine.parse(line), applicant, ()))
+        enrolment = run_blocking(enrol(InvitationLine.parse(line), applicant, ()))
         issued = Issued(enrolment.certificate, "".join(enrolment.roots))
         tls_files.install(self.client.path / "data", key=key, issued=issued)
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TypeVar
 
+from tests.support.blocking import run_blocking
 from tests.support.http2_client import http2_connection
 
 T = TypeVar("T")
@@ -186,7 +187,7 @@ def _frame(random: Random, body: bytes) -> tuple[bytes, bytes]:
 def send(address: str, request: RawRequest, *, reuse: bool) -> int:
     """Returns the status, or 0 for a reset. With `reuse`, a connection that stays open must be usable."""
     if request.version == b"HTTP/2":
-        return asyncio.run(asyncio.wait_for(_send_by_http2(address, request), 60))
+        return run_blocking(asyncio.wait_for(_send_by_http2(address, request), 60))
     data = request.encode()
     with socket.create_connection((address, 8500), 60) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

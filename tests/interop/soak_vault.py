@@ -23,10 +23,10 @@ from tests.interop import mesh_ca_support
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 from tests.interop.login_support import may_register
-from tests.support.authority_support import Datacenter, accepted, made_primary, made_secondary, run
+from tests.support.authority_support import Datacenter, accepted, made_primary, made_secondary
 from tests.support.vault_support import GUIDE, Vault
 
-pytestmark = [*needs_consul, pytest.mark.timeout(300)]
+pytestmark = [*needs_consul, pytest.mark.timeout(300), pytest.mark.deadline(60)]
 
 (STORAGE_RULES,) = re.findall(r"```hcl\n(key_prefix[^`]*)", GUIDE.read_text(encoding="utf-8"))
 
@@ -52,58 +52,50 @@ async def follow(datacenter: Datacenter, primary: Datacenter) -> None:
     await maintain_keys(datacenter.ca)
 
 
-def test_intermediates_are_replaced_when_due_or_lost_and_a_promotion_keeps_the_root(
+async def test_intermediates_are_replaced_when_due_or_lost_and_a_promotion_keeps_the_root(
     vault: Vault,
 ) -> None:
-    async def test() -> None:
-        dc1 = await made_primary()
-        await use(dc1, vault.ca_config("a", "a1"))
-        dc2, root = await made_secondary(dc1), dc1.ca.active_root().root_cert
-        await use(dc2, vault.ca_config("a", "a2"))
-        renewals = (lambda: maintain_keys(dc1.ca), dc2.secondary_of(dc1).renew)
-        for datacenter, mount, renew in zip((dc1, dc2), ("a1", "a2"), renewals, strict=True):
-            vault.call(f"sys/mounts/{mount}", "DELETE")
-            for days in (0, 200):
-                before = datacenter.ca.active_root().signing_key_id
-                datacenter.now_ns += days * 86400 * 10**9
-                await renew()
-                datacenter.now_ns = time.time_ns()
-                await maintain_keys(datacenter.ca)
-                assert datacenter.ca.active_root().signing_key_id != before
-                assert accepted(*await datacenter.leaf(), root)
-                assert len(vault.call(f"{mount}/keys?list=true")["data"]["keys"]) == 1
-        for datacenter in (dc2, dc1):
-            await follow(datacenter, dc2)
+    dc1 = await made_primary()
+    await use(dc1, vault.ca_config("a", "a1"))
+    dc2, root = await made_secondary(dc1), dc1.ca.active_root().root_cert
+    await use(dc2, vault.ca_config("a", "a2"))
+    renewals = (lambda: maintain_keys(dc1.ca), dc2.secondary_of(dc1).renew)
+    for datacenter, mount, renew in zip((dc1, dc2), ("a1", "a2"), renewals, strict=True):
+        vault.call(f"sys/mounts/{mount}", "DELETE")
+        for days in (0, 200):
+            before = datacenter.ca.active_root().signing_key_id
+            datacenter.now_ns += days * 86400 * 10**9
+            await renew()
+            datacenter.now_ns = time.time_ns()
+            await maintain_keys(datacenter.ca)
+            assert datacenter.ca.active_root().signing_key_id != before
             assert accepted(*await datacenter.leaf(), root)
-            assert datacenter.ca.previous_signer() is None
-            [state] = datacenter.store.connect.signing_states()
-            assert "PRIVATE KEY" not in state.private_key
-
-    run(test())
-
-
-def test_a_promotion_does_not_bring_a_retired_root_back(vault: Vault) -> None:
-    async def test() -> None:
-        dc1 = await made_primary()
-        await use(dc1, vault.ca_config("retired", "b1"))
-        retired = dc1.ca.active_root().root_cert
-        await use(
-            dc1, vault.ca_config("b", "b1") | {"PrivateKeyType": "rsa", "PrivateKeyBits": 2048}
-        )
-        assert accepted(*await dc1.leaf(), retired)
-        dc2 = await made_secondary(dc1)
-        await use(dc2, vault.ca_config("retired", "b2"))
-        with pytest.raises(CaError, match="correct or confirm"):
-            await follow(dc2, dc2)
-        await use(dc2, vault.ca_config("fresh", "b2"))
-        assert accepted(*await dc2.leaf(), dc1.roots_pem)
-        await sign_with_root(dc2.ca, dc2.ca.active_root().id)
-        assert accepted(*await dc2.leaf(), vault.call("fresh/cert/ca")["data"]["certificate"])
-
-    run(test())
+            assert len(vault.call(f"{mount}/keys?list=true")["data"]["keys"]) == 1
+    for datacenter in (dc2, dc1):
+        await follow(datacenter, dc2)
+        assert accepted(*await datacenter.leaf(), root)
+        assert datacenter.ca.previous_signer() is None
+        [state] = datacenter.store.connect.signing_states()
+        assert "PRIVATE KEY" not in state.private_key
 
 
-def test_a_root_under_a_company_ca_and_the_escape_from_a_lost_vault(vault: Vault) -> None:
+async def test_a_promotion_does_not_bring_a_retired_root_back(vault: Vault) -> None:
+    dc1 = await made_primary()
+    await use(dc1, vault.ca_config("retired", "b1"))
+    retired = dc1.ca.active_root().root_cert
+    await use(dc1, vault.ca_config("b", "b1") | {"PrivateKeyType": "rsa", "PrivateKeyBits": 2048})
+    assert accepted(*await dc1.leaf(), retired)
+    dc2 = await made_secondary(dc1)
+    await use(dc2, vault.ca_config("retired", "b2"))
+    with pytest.raises(CaError, match="correct or confirm"):
+        await follow(dc2, dc2)
+    await use(dc2, vault.ca_config("fresh", "b2"))
+    assert accepted(*await dc2.leaf(), dc1.roots_pem)
+    await sign_with_root(dc2.ca, dc2.ca.active_root().id)
+    assert accepted(*await dc2.leaf(), vault.call("fresh/cert/ca")["data"]["certificate"])
+
+
+async def test_a_root_under_a_company_ca_and_the_escape_from_a_lost_vault(vault: Vault) -> None:
     for mount in ("company", "c", "c1"):
         vault.call(f"sys/mounts/{mount}", type="pki")
     company = vault.call("company/root/generate/internal", common_name="company")["data"]
@@ -114,24 +106,20 @@ def test_a_root_under_a_company_ca_and_the_escape_from_a_lost_vault(vault: Vault
     rules = """path "c/root/sign-intermediate" { capabilities = ["update"] }
                path "c1/*" { capabilities = ["create", "read", "update", "delete", "list"] }"""
     vault.call("sys/policy/c-c1", policy=rules)
-
-    async def test() -> None:
-        dc1 = await made_primary()
-        await use(dc1, config)
-        root = dc1.ca.active_root().root_cert
-        assert company["certificate"] in root
-        for datacenter in (dc1, await made_secondary(dc1)):
-            assert accepted(*await datacenter.leaf(), root)
-        with vault.sealed():
-            with pytest.raises(CaError, match="ForceWithoutCrossSigning"):
-                await dc1.rotate()
-            forced = CAConfiguration(provider="consul", force_without_cross_signing=True)
-            await dc1.ca.update_configuration(forced)
-            assert dc1.ca.previous_signer()
-            await sign_with_root(dc1.ca, dc1.ca.active_root().id)
-            assert accepted(*await dc1.leaf(), dc1.ca.active_root().root_cert)
-
-    run(test())
+    dc1 = await made_primary()
+    await use(dc1, config)
+    root = dc1.ca.active_root().root_cert
+    assert company["certificate"] in root
+    for datacenter in (dc1, await made_secondary(dc1)):
+        assert accepted(*await datacenter.leaf(), root)
+    with vault.sealed():
+        with pytest.raises(CaError, match="ForceWithoutCrossSigning"):
+            await dc1.rotate()
+        forced = CAConfiguration(provider="consul", force_without_cross_signing=True)
+        await dc1.ca.update_configuration(forced)
+        assert dc1.ca.previous_signer()
+        await sign_with_root(dc1.ca, dc1.ca.active_root().id)
+        assert accepted(*await dc1.leaf(), dc1.ca.active_root().root_cert)
 
 
 def test_a_server_starts_without_vault_and_renews_its_token(vault: Vault, tmp_path: Path) -> None:

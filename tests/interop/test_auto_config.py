@@ -23,6 +23,7 @@ from proconsul.util.errors import ProconsulError
 from tests.interop.acl_support import acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, Agents, until
 from tests.interop.login_support import acl, run
+from tests.support.blocking import run_blocking
 from tests.support.issuer_support import Issuer, public_pem
 
 pytestmark = pytest.mark.peer
@@ -49,7 +50,7 @@ def token_for(address: str, ca_file: str, request: AutoConfigRequest) -> str:
         body = await caller.call(server, AUTO_CONFIG_REQUEST.name, encode(request), deadline)
         return decode(body, ClientSettings).agent_token
 
-    return asyncio.run(send())
+    return run_blocking(send())
 
 
 def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:

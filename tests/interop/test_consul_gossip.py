@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.testing.ports import free_ports
@@ -90,7 +89,7 @@ class ConsulAgent:
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_client_and_server_see_ours_alive_through_kill_rejoin_and_leave(
+async def test_client_and_server_see_ours_alive_through_kill_rejoin_and_leave(
     tmp_path: Path, encrypted: bool
 ):
     key = bytes(range(32))
@@ -106,56 +105,49 @@ def test_client_and_server_see_ours_alive_through_kill_rejoin_and_leave(
         keys = (key,) if encrypted else ()
         return Ours("ours", tags=CLIENT_TAGS, keys=keys, snapshot=snapshot, port=port)
 
-    async def scenario() -> None:
-        ours = make()
-        async with server.running(), client.running() as client_process, ours:
-            assert await ours.pool.join([server.address]) == 1
-            for agent in (server, client):
-                await eventually(lambda a=agent: a.sees("ours", "alive"), f"{agent.name} sees us")
-                assert (await agent.members())["ours"][1] == CLIENT_TAGS
-                await eventually(lambda a=agent: ours.status(a.name) is ALIVE, "we see them")
-            member = ours.pool.member("server")
-            assert member is not None
-            assert member.tags["role"] == "consul"
-            assert (member.tags["dc"], member.tags["raft_vsn"]) == ("dc1", "3")
+    ours = make()
+    async with server.running(), client.running() as client_process, ours:
+        assert await ours.pool.join([server.address]) == 1
+        for agent in (server, client):
+            await eventually(lambda a=agent: a.sees("ours", "alive"), f"{agent.name} sees us")
+            assert (await agent.members())["ours"][1] == CLIENT_TAGS
+            await eventually(lambda a=agent: ours.status(a.name) is ALIVE, "we see them")
+        member = ours.pool.member("server")
+        assert member is not None
+        assert member.tags["role"] == "consul"
+        assert (member.tags["dc"], member.tags["raft_vsn"]) == ("dc1", "3")
 
-            # We die, come back by our snapshot; Consul has put us into its catalog as failing.
-            port = ours.pool.local().address[1]
-            await ours.pool.shutdown()
-            await eventually(lambda: server.sees("ours", "failed"), "they see that we failed")
-            async with make(port) as again:
-                await eventually(lambda: server.sees("ours", "alive"), "we are back")
-                await eventually(lambda: client.sees("ours", "alive"), "for the client too")
+        # We die, come back by our snapshot; Consul has put us into its catalog as failing.
+        port = ours.pool.local().address[1]
+        await ours.pool.shutdown()
+        await eventually(lambda: server.sees("ours", "failed"), "they see that we failed")
+        async with make(port) as again:
+            await eventually(lambda: server.sees("ours", "alive"), "we are back")
+            await eventually(lambda: client.sees("ours", "alive"), "for the client too")
 
-                # A client of theirs is killed, comes back by its own snapshot, then leaves.
-                client_process.kill()
-                await client_process.wait()
-                await eventually(lambda: again.status("client") is FAILED, "their client failed")
-                async with client.running():
-                    await eventually(lambda: again.status("client") is ALIVE, "it is back")
-                    await client.cli("leave")
-                    await eventually(lambda: again.status("client") is LEFT, "it left")
+            # A client of theirs is killed, comes back by its own snapshot, then leaves.
+            client_process.kill()
+            await client_process.wait()
+            await eventually(lambda: again.status("client") is FAILED, "their client failed")
+            async with client.running():
+                await eventually(lambda: again.status("client") is ALIVE, "it is back")
+                await client.cli("leave")
+                await eventually(lambda: again.status("client") is LEFT, "it left")
 
-                await again.pool.leave()
-                await eventually(lambda: server.sees("ours", "left"), "we left")
-
-    uvloop.run(scenario())
+            await again.pool.leave()
+            await eventually(lambda: server.sees("ours", "left"), "we left")
 
 
-def test_they_join_us_and_a_wrong_datacenter_is_refused(tmp_path: Path):
+async def test_they_join_us_and_a_wrong_datacenter_is_refused(tmp_path: Path):
     server = ConsulAgent("server", "127.0.0.1", tmp_path, server=True, bootstrap_expect=1)
-
-    async def scenario() -> None:
-        async with (
-            server.running(),
-            Ours("ours", tags=CLIENT_TAGS) as ours,
-            Ours("stranger", tags=CLIENT_TAGS | {"dc": "dc9", "id": ""}) as stranger,
-        ):
-            await server.cli("join", ours.address)
-            await eventually(lambda: server.sees("ours", "alive"), "they see us")
-            await eventually(lambda: ours.status("server") is ALIVE, "we see them")
-            with contextlib.suppress(Exception):
-                await stranger.pool.join([server.address])
-            assert "stranger" not in await server.members()
-
-    uvloop.run(scenario())
+    async with (
+        server.running(),
+        Ours("ours", tags=CLIENT_TAGS) as ours,
+        Ours("stranger", tags=CLIENT_TAGS | {"dc": "dc9", "id": ""}) as stranger,
+    ):
+        await server.cli("join", ours.address)
+        await eventually(lambda: server.sees("ours", "alive"), "they see us")
+        await eventually(lambda: ours.status("server") is ALIVE, "we see them")
+        with contextlib.suppress(Exception):
+            await stranger.pool.join([server.address])
+        assert "stranger" not in await server.members()

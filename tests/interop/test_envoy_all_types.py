@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.resources import ResourceSet
@@ -64,7 +63,7 @@ def sent(records: list[logging.LogRecord]) -> list[tuple[str, int, int]]:
     return [(str(url).rpartition(".")[2], new, gone) for _, new, gone, url in pushes]  # type: ignore[misc]
 
 
-def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
+async def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(subscriptions, "ENTRANCE_WAIT_S_MAX", 60.0)  # on a busy machine, too
@@ -81,7 +80,7 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
         while not enough.is_set():
             responses.append(await identify(address, context))
 
-    async def scenario() -> None:
+    with caplog.at_level(logging.DEBUG, "proconsul.envoy"):
         source = HandSource()
         plane = await control_plane(source)
         async with (
@@ -125,9 +124,6 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
             assert plane.refusals == 0
             assert "entrance" not in await envoy.admin_get("/listeners")
         await plane.stop()
-
-    with caplog.at_level(logging.DEBUG, "proconsul.envoy"):
-        uvloop.run(scenario())
 
 
 async def accepting(address: tuple[str, int]) -> None:

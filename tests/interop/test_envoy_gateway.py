@@ -15,7 +15,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -141,84 +140,78 @@ async def stats_of(envoy: EnvoyProcess, prefix: str) -> dict[str, int]:
     return {name: int(value) for name, value in found if value.isdigit()}
 
 
-def test_traffic_by_every_name_and_refusal_of_others(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with world(tmp_path) as w:
-            w.set(w.dc1())
-            w.set(w.dc2())
-            for name in (
-                "server.dc2.consul",
-                "alpha.server.dc2.consul",
-                "ALPHA.server.dc2.consul",
-                f"web.default.dc2.internal.{TRUST}",
-            ):
-                client = await w.dial(name)
-                assert await client.request("hello") == "alpha:hello"
-                await client.close()
-            print(f"Envoy resident: {w.envoys['dc1'].resident_kib() / 1024:.0f} MiB")
-            # Names of clusters that exist, but are nobody's to name; and a name of nothing.
-            for name in ("dc2.internal." + TRUST, "local_agent", "example.com"):
-                with pytest.raises((OSError, ssl.SSLError)):
-                    await connect(w.gateways["dc1"], w.server.client_context, name)
-            assert set(w.source.tokens) == {"a-token"}
-
-    uvloop.run(scenario())
+async def test_traffic_by_every_name_and_refusal_of_others(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        w.set(w.dc1())
+        w.set(w.dc2())
+        for name in (
+            "server.dc2.consul",
+            "alpha.server.dc2.consul",
+            "ALPHA.server.dc2.consul",
+            f"web.default.dc2.internal.{TRUST}",
+        ):
+            client = await w.dial(name)
+            assert await client.request("hello") == "alpha:hello"
+            await client.close()
+        print(f"Envoy resident: {w.envoys['dc1'].resident_kib() / 1024:.0f} MiB")
+        # Names of clusters that exist, but are nobody's to name; and a name of nothing.
+        for name in ("dc2.internal." + TRUST, "local_agent", "example.com"):
+            with pytest.raises((OSError, ssl.SSLError)):
+                await connect(w.gateways["dc1"], w.server.client_context, name)
+        assert set(w.source.tokens) == {"a-token"}
 
 
-def test_flowing_connection_survives_changes_and_restart_of_the_control_plane(
+async def test_flowing_connection_survives_changes_and_restart_of_the_control_plane(
     tmp_path: Path,
 ) -> None:
-    async def scenario() -> None:
-        async with world(tmp_path) as w:
-            w.set(w.dc1())
-            w.set(w.dc2())
-            client = await w.dial("server.dc2.consul")
+    async with world(tmp_path) as w:
+        w.set(w.dc1())
+        w.set(w.dc2())
+        client = await w.dial("server.dc2.consul")
 
-            # Another datacenter appears, reached through dc2's gateway: its names get their chain.
-            more = RemoteDatacenter("dc3", w.remote().gateways, w.remote().gateways)
-            w.set(w.dc1(datacenters=(w.remote(), more)))
-            envoy = w.envoys["dc1"]
-            await listed(envoy, "server.dc3.consul", True)
-            assert await client.request("1") == "alpha:1"
+        # Another datacenter appears, reached through dc2's gateway: its names get their chain.
+        more = RemoteDatacenter("dc3", w.remote().gateways, w.remote().gateways)
+        w.set(w.dc1(datacenters=(w.remote(), more)))
+        envoy = w.envoys["dc1"]
+        await listed(envoy, "server.dc3.consul", True)
+        assert await client.request("1") == "alpha:1"
 
-            # dc2 gets a second gateway, in front of the first: endpoints alone change.
-            second = ClusterEndpoint("127.0.22.9", w.gateways["dc2"][1])
-            w.set(w.dc1(datacenters=(w.remote(*w.remote().gateways, second), more)))
-            await shown(envoy, "/clusters", "127.0.22.9:", True)
-            assert await client.request("2") == "alpha:2"
+        # dc2 gets a second gateway, in front of the first: endpoints alone change.
+        second = ClusterEndpoint("127.0.22.9", w.gateways["dc2"][1])
+        w.set(w.dc1(datacenters=(w.remote(*w.remote().gateways, second), more)))
+        await shown(envoy, "/clusters", "127.0.22.9:", True)
+        assert await client.request("2") == "alpha:2"
 
-            # A mere reordering is no change.
-            pushes = w.plane.pushes
-            w.set(w.dc1(datacenters=(more, w.remote(second, *w.remote().gateways))))
-            await asyncio.sleep(0.1)
-            assert w.plane.pushes == pushes
+        # A mere reordering is no change.
+        pushes = w.plane.pushes
+        w.set(w.dc1(datacenters=(more, w.remote(second, *w.remote().gateways))))
+        await asyncio.sleep(0.1)
+        assert w.plane.pushes == pushes
 
-            # dc3 goes: chain first, then its clusters.
-            w.set(w.dc1())
-            await listed(envoy, "server.dc3.consul", False)
-            assert await client.request("3") == "alpha:3"
+        # dc3 goes: chain first, then its clusters.
+        w.set(w.dc1())
+        await listed(envoy, "server.dc3.consul", False)
+        assert await client.request("3") == "alpha:3"
 
-            # The agent restarts: Envoys come back with what they have and need nothing.
-            port = w.plane.ports[0]
-            await w.plane.stop()
-            assert await client.request("4") == "alpha:4"
-            w.plane = await control_plane(w.source, port)
-            await eventually(lambda: w.plane.streams == 2, "both Envoys are back")
-            await asyncio.sleep(0.2)
-            assert w.plane.pushes == 0
-            assert await client.request("5") == "alpha:5"
-            w.set(w.dc1(datacenters=(w.remote(), more)))
-            await listed(envoy, "server.dc3.consul", True)
-            assert await client.request("6") == "alpha:6"
-            stats = await stats_of(envoy, "listener_manager")
-            assert stats["listener_in_place_updated"] == stats["listener_modified"] == 3
-            assert stats["lds.update_rejected"] == stats["total_listeners_draining"] == 0
-            await client.close()
-
-    uvloop.run(scenario())
+        # The agent restarts: Envoys come back with what they have and need nothing.
+        port = w.plane.ports[0]
+        await w.plane.stop()
+        assert await client.request("4") == "alpha:4"
+        w.plane = await control_plane(w.source, port)
+        await eventually(lambda: w.plane.streams == 2, "both Envoys are back")
+        await asyncio.sleep(0.2)
+        assert w.plane.pushes == 0
+        assert await client.request("5") == "alpha:5"
+        w.set(w.dc1(datacenters=(w.remote(), more)))
+        await listed(envoy, "server.dc3.consul", True)
+        assert await client.request("6") == "alpha:6"
+        stats = await stats_of(envoy, "listener_manager")
+        assert stats["listener_in_place_updated"] == stats["listener_modified"] == 3
+        assert stats["lds.update_rejected"] == stats["total_listeners_draining"] == 0
+        await client.close()
 
 
-def test_refused_configuration_is_logged_once_and_changes_nothing(
+async def test_refused_configuration_is_logged_once_and_changes_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(snapshot: MeshGatewaySnapshot) -> ResourceSet:
@@ -229,97 +222,85 @@ def test_refused_configuration_is_logged_once_and_changes_nothing(
         }
         return ResourceSet({**good.by_type, LISTENER: listeners})
 
-    async def scenario() -> None:
-        async with world(tmp_path) as w:
-            w.set(w.dc1())
+    async with world(tmp_path) as w:
+        w.set(w.dc1())
+        w.set(w.dc2())
+        client = await w.dial("server.dc2.consul")
+        with caplog.at_level(logging.WARNING, "proconsul.envoy"):
+            w.source.set("gw-dc1", broken(w.dc1()))
+            await eventually(lambda: w.plane.refusals == 1, "the NACK")
+            w.source.set("gw-dc1", broken(w.dc1()))
+            await asyncio.sleep(0.2)
+        assert w.plane.refusals == 1
+        assert sum("refused" in record.message for record in caplog.records) == 1
+        assert await client.request("still") == "alpha:still"
+        again = await w.dial("server.dc2.consul")
+        assert await again.request("here") == "alpha:here"
+        w.set(w.dc1(services=(LocalService("x", (ClusterEndpoint("127.0.21.9", 1),)),)))
+        envoy = w.envoys["dc1"]
+        await listed(envoy, "x.default.dc1", True)
+        await client.close()
+        await again.close()
+
+
+async def test_heals_with_two_dead_gateways_of_three(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        # One gateway refuses; one blackholes: its backlog is full, so it drops every SYN.
+        with socket.socket() as hole, contextlib.ExitStack() as fillers:
+            hole.bind(("127.0.22.7", 0))
+            hole.listen(0)
+            for _ in range(4):
+                filler = fillers.enter_context(socket.socket())
+                filler.setblocking(False)
+                filler.connect_ex(hole.getsockname())
+            dead = ClusterEndpoint("127.0.22.8", free_port("127.0.22.8"))
+            silent = ClusterEndpoint(*hole.getsockname())
             w.set(w.dc2())
-            client = await w.dial("server.dc2.consul")
-            with caplog.at_level(logging.WARNING, "proconsul.envoy"):
-                w.source.set("gw-dc1", broken(w.dc1()))
-                await eventually(lambda: w.plane.refusals == 1, "the NACK")
-                w.source.set("gw-dc1", broken(w.dc1()))
-                await asyncio.sleep(0.2)
-            assert w.plane.refusals == 1
-            assert sum("refused" in record.message for record in caplog.records) == 1
-            assert await client.request("still") == "alpha:still"
-            again = await w.dial("server.dc2.consul")
-            assert await again.request("here") == "alpha:here"
-            w.set(w.dc1(services=(LocalService("x", (ClusterEndpoint("127.0.21.9", 1),)),)))
-            envoy = w.envoys["dc1"]
-            await listed(envoy, "x.default.dc1", True)
-            await client.close()
-            await again.close()
-
-    uvloop.run(scenario())
+            alive = w.remote().gateways[0]
+            w.set(w.dc1(datacenters=(w.remote(alive, dead, silent),)))
+            for number in range(6):
+                client = await w.dial("server.dc2.consul")
+                assert await client.request(str(number)) == f"alpha:{number}"
+                await client.close()
 
 
-def test_heals_with_two_dead_gateways_of_three(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with world(tmp_path) as w:
-            # One gateway refuses; one blackholes: its backlog is full, so it drops every SYN.
-            with socket.socket() as hole, contextlib.ExitStack() as fillers:
-                hole.bind(("127.0.22.7", 0))
-                hole.listen(0)
-                for _ in range(4):
-                    filler = fillers.enter_context(socket.socket())
-                    filler.setblocking(False)
-                    filler.connect_ex(hole.getsockname())
-                dead = ClusterEndpoint("127.0.22.8", free_port("127.0.22.8"))
-                silent = ClusterEndpoint(*hole.getsockname())
-                w.set(w.dc2())
-                alive = w.remote().gateways[0]
-                w.set(w.dc1(datacenters=(w.remote(alive, dead, silent),)))
-                for number in range(6):
-                    client = await w.dial("server.dc2.consul")
-                    assert await client.request(str(number)) == f"alpha:{number}"
-                    await client.close()
-
-    uvloop.run(scenario())
+async def test_only_gateway_back_from_the_dead_is_used_although_reported_critical(
+    tmp_path: Path,
+) -> None:
+    async with world(tmp_path) as w:
+        w.set(w.dc2())
+        port = free_port("127.0.22.5")
+        # dc1's view: the only gateway of dc2 is a server that is down, reported critical.
+        w.set(w.dc1(datacenters=(w.remote(ClusterEndpoint("127.0.22.5", port, healthy=False)),)))
+        context = w.server.client_context
+        for _ in range(3):
+            with pytest.raises((OSError, ssl.SSLError, TimeoutError)):
+                await connect(w.gateways["dc1"], context, "server.dc2.consul", 1)
+        revived = TlsEcho("revived", w.server.server_context, context)
+        await revived.start("127.0.22.5", port)
+        client = await w.dial("server.dc2.consul")
+        assert await client.request("hi") == "revived:hi"
+        await client.close()
+        await revived.stop()
 
 
-def test_only_gateway_back_from_the_dead_is_used_although_reported_critical(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with world(tmp_path) as w:
-            w.set(w.dc2())
-            port = free_port("127.0.22.5")
-            # dc1's view: the only gateway of dc2 is a server that is down, reported critical.
-            w.set(
-                w.dc1(datacenters=(w.remote(ClusterEndpoint("127.0.22.5", port, healthy=False)),))
-            )
-            context = w.server.client_context
-            for _ in range(3):
-                with pytest.raises((OSError, ssl.SSLError, TimeoutError)):
-                    await connect(w.gateways["dc1"], context, "server.dc2.consul", 1)
-            revived = TlsEcho("revived", w.server.server_context, context)
-            await revived.start("127.0.22.5", port)
-            client = await w.dial("server.dc2.consul")
-            assert await client.request("hi") == "revived:hi"
-            await client.close()
-            await revived.stop()
-
-    uvloop.run(scenario())
-
-
-def test_raft_passes_no_gateway_whatever_else_the_client_offers(tmp_path: Path) -> None:
-    async def test() -> None:
-        async with world(tmp_path) as w:
-            w.set(w.dc1())
-            w.set(w.dc2())
-            context, rpc = w.server.client_context, "consul/rpc-multi"
-            for name in (
-                "server.dc2.consul",
-                "alpha.server.dc2.consul",
-                f"web.default.dc2.internal.{TRUST}",
+async def test_raft_passes_no_gateway_whatever_else_the_client_offers(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        w.set(w.dc1())
+        w.set(w.dc2())
+        context, rpc = w.server.client_context, "consul/rpc-multi"
+        for name in (
+            "server.dc2.consul",
+            "alpha.server.dc2.consul",
+            f"web.default.dc2.internal.{TRUST}",
+        ):
+            context.set_alpn_protocols([rpc])
+            await (await w.dial(name)).close()
+            for offer in (
+                ["consul/raft"],
+                [rpc, "consul/raft"],
+                ["consul/raft-forwarding", rpc],
             ):
-                context.set_alpn_protocols([rpc])
-                await (await w.dial(name)).close()
-                for offer in (
-                    ["consul/raft"],
-                    [rpc, "consul/raft"],
-                    ["consul/raft-forwarding", rpc],
-                ):
-                    context.set_alpn_protocols(offer)
-                    with pytest.raises((ConnectionError, ssl.SSLError)):
-                        await connect(w.gateways["dc2"], context, name)
-
-    uvloop.run(test())
+                context.set_alpn_protocols(offer)
+                with pytest.raises((ConnectionError, ssl.SSLError)):
+                    await connect(w.gateways["dc2"], context, name)

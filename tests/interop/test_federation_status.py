@@ -11,7 +11,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.probe import FederationProber, ProbeOutcome
@@ -24,6 +23,7 @@ from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
 from proconsul.testing.sni_gateway import SniGateway
 from tests.interop.agent_support import until
+from tests.support.blocking import run_blocking
 
 pytestmark = pytest.mark.peer
 
@@ -99,7 +99,7 @@ def look(
             return server, await prober.gateway(gateway, "dc2")
 
     with consul(tmp_path / "consul", theirs) as at:
-        return uvloop.run(main())
+        return run_blocking(main())
 
 
 def test_a_good_server_answers(tmp_path: Path) -> None:

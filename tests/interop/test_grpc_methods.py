@@ -22,7 +22,10 @@ from proconsul.testing.certs import TestAuthority
 from proconsul.wire.protobuf import ProtoReader
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 from tests.support.grpc_support import GrpcClient, StatusError, connected, message, unbatched
-from tests.support.rpc_support import NativeDialer, contexts, run
+from tests.support.rpc_support import NativeDialer, contexts
+
+pytestmark = pytest.mark.deadline(60)
+
 
 ROOT = "11111111-2222-3333-4444-555555555555"
 HEALTH = 1
@@ -71,79 +74,69 @@ def nodes(events: list[bytes]) -> list[str]:
     ]
 
 
-def test_a_snapshot_is_followed_by_changes_and_can_be_resumed(site: Site) -> None:
-    async def test() -> None:
-        site.register("web", "a")
-        async with site.connect() as client:
-            first = await client.call(SUBSCRIBE, message({1: HEALTH, 2: "web", 3: ROOT}))
-            index, rows = await client.snapshot(first)
-            assert nodes(rows) == ["+a"]
-            resumed = await client.subscribe(HEALTH, "web", ROOT, index)
-            outdated = await client.subscribe(HEALTH, "web", ROOT, index - 1)
-            assert await client.snapshot(outdated) == (index, [NEW_SNAPSHOT, *rows])
-            site.register("web", "b")
-            for stream in first, resumed, outdated:
-                assert nodes(unbatched(await client.receive(stream))) == ["+b"]
-
-    run(test)
+async def test_a_snapshot_is_followed_by_changes_and_can_be_resumed(site: Site) -> None:
+    site.register("web", "a")
+    async with site.connect() as client:
+        first = await client.call(SUBSCRIBE, message({1: HEALTH, 2: "web", 3: ROOT}))
+        index, rows = await client.snapshot(first)
+        assert nodes(rows) == ["+a"]
+        resumed = await client.subscribe(HEALTH, "web", ROOT, index)
+        outdated = await client.subscribe(HEALTH, "web", ROOT, index - 1)
+        assert await client.snapshot(outdated) == (index, [NEW_SNAPSHOT, *rows])
+        site.register("web", "b")
+        for stream in first, resumed, outdated:
+            assert nodes(unbatched(await client.receive(stream))) == ["+b"]
 
 
-def test_other_permissions_are_a_delta_and_revocation_resets_the_client(site: Site) -> None:
+async def test_other_permissions_are_a_delta_and_revocation_resets_the_client(site: Site) -> None:
     def policy(node: str) -> dict[str, str]:
         rules = f'service "db" {{ policy = "read" }}\nnode "{node}" {{ policy = "read" }}'
         return {"Name": "db", "Rules": rules}
 
-    async def test() -> None:
-        site.register("db", "a")
-        site.register("db", "b")
-        policy_id = site.put("acl/policy", policy("a"))["ID"]
-        token = site.put("acl/token", {"Policies": [{"ID": policy_id}]})
-        async with site.connect() as client:
-            stream = await client.subscribe(HEALTH, "db", token["SecretID"])
-            index, rows = await client.snapshot(stream)
-            assert nodes(rows) == ["+a"]
-            site.put(f"acl/policy/{policy_id}", policy("b"))
+    site.register("db", "a")
+    site.register("db", "b")
+    policy_id = site.put("acl/policy", policy("a"))["ID"]
+    token = site.put("acl/token", {"Policies": [{"ID": policy_id}]})
+    async with site.connect() as client:
+        stream = await client.subscribe(HEALTH, "db", token["SecretID"])
+        index, rows = await client.snapshot(stream)
+        assert nodes(rows) == ["+a"]
+        site.put(f"acl/policy/{policy_id}", policy("b"))
+        event = await client.receive(stream)
+        assert nodes(unbatched(event)) == ["+b", "-a"]
+        assert ProtoReader(event).integer(1) > index
+        site.server.request("DELETE", f"/v1/acl/token/{token['AccessorID']}?token={ROOT}")
+        with pytest.raises(StatusError, match="10: ACL not found"):
+            await client.receive(stream)
+
+
+async def test_a_restore_is_a_delta_with_a_higher_index(site: Site) -> None:
+    site.register("cache", "a")
+    saved = site.server.request("GET", f"/v1/snapshot?token={ROOT}")[2]
+    site.register("cache", "b")
+    async with site.connect() as client:
+        index, _ = await client.snapshot(stream := await client.subscribe(1, "cache", ROOT))
+        site.put("snapshot", saved)
+        event = await client.receive(stream)
+        assert nodes(unbatched(event)) == ["-b"]
+        assert ProtoReader(event).integer(1) > index
+
+
+async def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size(
+    site: Site,
+) -> None:
+    async with site.connect() as client:
+        await client.snapshot(stream := await client.subscribe(HEALTH, "large", ROOT))
+        for number in range(30):
+            site.register("large", f"n{number % 15}", f"revision {number}", *["x" * 200] * 500)
+        site.register("large", "z")
+        seen: list[str] = []
+        while "+z" not in seen:
             event = await client.receive(stream)
-            assert nodes(unbatched(event)) == ["+b", "-a"]
-            assert ProtoReader(event).integer(1) > index
-            site.server.request("DELETE", f"/v1/acl/token/{token['AccessorID']}?token={ROOT}")
-            with pytest.raises(StatusError, match="10: ACL not found"):
-                await client.receive(stream)
-
-    run(test)
-
-
-def test_a_restore_is_a_delta_with_a_higher_index(site: Site) -> None:
-    async def test() -> None:
-        site.register("cache", "a")
-        saved = site.server.request("GET", f"/v1/snapshot?token={ROOT}")[2]
-        site.register("cache", "b")
-        async with site.connect() as client:
-            index, _ = await client.snapshot(stream := await client.subscribe(1, "cache", ROOT))
-            site.put("snapshot", saved)
-            event = await client.receive(stream)
-            assert nodes(unbatched(event)) == ["-b"]
-            assert ProtoReader(event).integer(1) > index
-
-    run(test)
-
-
-def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size(site: Site) -> None:
-    async def test() -> None:
-        async with site.connect() as client:
-            await client.snapshot(stream := await client.subscribe(HEALTH, "large", ROOT))
-            for number in range(30):
-                site.register("large", f"n{number % 15}", f"revision {number}", *["x" * 200] * 500)
-            site.register("large", "z")
-            seen: list[str] = []
-            while "+z" not in seen:
-                event = await client.receive(stream)
-                assert len(event) < 1.1e6
-                seen += nodes(unbatched(event))
-            assert len(set(seen)) == 16
-            assert len(seen) < 30
-
-    run(test)
+            assert len(event) < 1.1e6
+            seen += nodes(unbatched(event))
+        assert len(set(seen)) == 16
+        assert len(seen) < 30
 
 
 @pytest.mark.parametrize(
@@ -163,66 +156,51 @@ def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size(site:
         (TRANSFER_LEADER, {}, "2: Permission denied"),
     ],
 )
-def test_errors(site: Site, path: str, fields: dict[int, Any], status: str) -> None:
-    async def test() -> None:
-        async with site.connect() as client:
-            with pytest.raises(StatusError, match=f"^{status}"):
-                await client.receive(await client.call(path, message(fields)))
-
-    run(test)
+async def test_errors(site: Site, path: str, fields: dict[int, Any], status: str) -> None:
+    async with site.connect() as client:
+        with pytest.raises(StatusError, match=f"^{status}"):
+            await client.receive(await client.call(path, message(fields)))
 
 
-def test_every_topic_has_a_snapshot_through_native_tls(site: Site) -> None:
-    async def test() -> None:
-        site.put("config", {"Kind": "service-defaults", "Name": "web"})
-        async with connected((site.server.address, 8300), NativeDialer(site.tls)) as client:
-            for topic in range(3, 17):
-                index, rows = await client.snapshot(await client.subscribe(topic, token=ROOT))
-                assert index > 0
-                assert bool(rows) == (topic in {7, 8})
-                assert (await client.snapshot(await client.subscribe(topic)))[1] == []
-
-    run(test)
+async def test_every_topic_has_a_snapshot_through_native_tls(site: Site) -> None:
+    site.put("config", {"Kind": "service-defaults", "Name": "web"})
+    async with connected((site.server.address, 8300), NativeDialer(site.tls)) as client:
+        for topic in range(3, 17):
+            index, rows = await client.snapshot(await client.subscribe(topic, token=ROOT))
+            assert index > 0
+            assert bool(rows) == (topic in {7, 8})
+            assert (await client.snapshot(await client.subscribe(topic)))[1] == []
 
 
-def test_reads_about_peers_block(site: Site) -> None:
-    async def test() -> None:
-        clock = asyncio.get_running_loop().time
-        async with site.connect() as client:
-            started = clock()
-            stream = await client.call(
-                PEERING + "PeeringList",
-                x_consul_token=ROOT,
-                min_query_index="1",
-                max_query_time="100ms",
-            )
-            await client.receive(stream)
-            assert clock() - started > 0.09
-            assert client.replies[stream].headers[b"index"] == b"1"
-
-    run(test)
+async def test_reads_about_peers_block(site: Site) -> None:
+    clock = asyncio.get_running_loop().time
+    async with site.connect() as client:
+        started = clock()
+        stream = await client.call(
+            PEERING + "PeeringList",
+            x_consul_token=ROOT,
+            min_query_index="1",
+            max_query_time="100ms",
+        )
+        await client.receive(stream)
+        assert clock() - started > 0.09
+        assert client.replies[stream].headers[b"index"] == b"1"
 
 
-def test_calls_count_towards_the_streams_of_a_client(site: Site) -> None:
-    async def test() -> None:
-        async with site.connect() as client:
-            streams = [await client.call(SUBSCRIBE, None) for _ in range(601)]
-            with pytest.raises(StatusError, match=r"8: .* rpc_max_conns_per_client"):
-                await client.receive(streams.pop())
-            for stream in streams:
-                client.http2.reset_stream(stream)
-            await client.snapshot(await client.subscribe(HEALTH, "web"))
-
-    run(test)
+async def test_calls_count_towards_the_streams_of_a_client(site: Site) -> None:
+    async with site.connect() as client:
+        streams = [await client.call(SUBSCRIBE, None) for _ in range(601)]
+        with pytest.raises(StatusError, match=r"8: .* rpc_max_conns_per_client"):
+            await client.receive(streams.pop())
+        for stream in streams:
+            client.http2.reset_stream(stream)
+        await client.snapshot(await client.subscribe(HEALTH, "web"))
 
 
-def test_a_connection_without_tls_is_closed(site: Site) -> None:
-    async def test() -> None:
-        async with connected((site.server.address, 8300)) as client:
-            with pytest.raises((EOFError, StreamError)):
-                await client.receive(await client.subscribe(HEALTH, "web", ROOT))
-
-    run(test)
+async def test_a_connection_without_tls_is_closed(site: Site) -> None:
+    async with connected((site.server.address, 8300)) as client:
+        with pytest.raises((EOFError, StreamError)):
+            await client.receive(await client.subscribe(HEALTH, "web", ROOT))
 
 
 def test_a_server_does_not_load_http2_in_advance() -> None:

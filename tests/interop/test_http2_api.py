@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Iterator
 
@@ -29,7 +28,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
         assert "Traceback" not in agent.log()
 
 
-def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess) -> None:
+async def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess) -> None:
     token = [(b"x-consul-token", token_for(agent, 'key "a" { policy = "write" }').encode())]
 
     async def run() -> list[int]:
@@ -40,7 +39,7 @@ def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess) -> No
                 for fields in (token, [])
             ]
 
-    assert asyncio.run(run()) == [200, 403] * 4
+    assert await run() == [200, 403] * 4
     for outcome in ("success", "denied"):
         until(
             lambda o=outcome: find_events(
@@ -49,7 +48,7 @@ def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess) -> No
         )  # type: ignore[misc]
 
 
-def test_a_large_snapshot_travels_in_both_directions(agent: AgentProcess) -> None:
+async def test_a_large_snapshot_travels_in_both_directions(agent: AgentProcess) -> None:
     token, value = [(b"x-consul-token", MASTER.encode())], os.urandom(250_000).hex()
     for number in range(8):
         call_json(agent, "PUT", f"/v1/kv/large/{number}", value)
@@ -62,5 +61,5 @@ def test_a_large_snapshot_travels_in_both_directions(agent: AgentProcess) -> Non
             await client.send(restore, bytes(saved.body))
             return (await client.reply(restore)).status
 
-    assert asyncio.run(run()) == 200
+    assert await run() == 200
     until(lambda: call(agent, "GET", "/v1/kv/large/7?raw")[2] == value)

@@ -7,7 +7,6 @@ answer from one state, and bodies must be equal byte for byte), and a whole agen
 
 from __future__ import annotations
 
-import asyncio
 import difflib
 import http.client
 import json
@@ -32,6 +31,7 @@ from proconsul.rpc.table import Method
 from proconsul.testing.ports import free_port
 from proconsul.testing.trees import as_of_1_8
 from tests.interop.agent_support import OURS, Agents, read_body, ready, until
+from tests.support.blocking import run_blocking
 from tests.support.http_fake_agent import FakeAgent
 
 pytestmark = pytest.mark.peer
@@ -222,7 +222,7 @@ def ours(consul: Consul, method: str, target: str, body: str = "") -> Reply:
         response = api(request)
         return response if isinstance(response, Response) else await response
 
-    response = asyncio.run(run())
+    response = run_blocking(run())
     lines = [line.partition(b": ") for line in response.head.split(b"\r\n") if line]
     return response.status, {k.decode(): v.decode() for k, _, v in lines}, response.body
 

@@ -43,6 +43,7 @@ pytestmark = [
     pytest.mark.peer,
     pytest.mark.skipif(not CONSUL.exists(), reason=f"no consul at {CONSUL}"),
     pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
+    pytest.mark.asyncio_loop,
 ]
 KVS = 2
 
@@ -162,11 +163,11 @@ def _bootstrap(consul: Consul) -> None:
             time.sleep(0.05)
 
 
-def test_one_quorum_with_a_real_server(tmp_path: Path) -> None:
+async def test_one_quorum_with_a_real_server(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     consul, our_id = Consul(tmp_path / "real"), str(uuid.uuid4())
     _bootstrap(consul)
-    asyncio.run(_both_lead_in_turn(tmp_path, consul, our_id))
+    await _both_lead_in_turn(tmp_path, consul, our_id)
 
 
 async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> None:

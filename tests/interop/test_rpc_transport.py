@@ -15,7 +15,6 @@ from pathlib import Path
 
 import msgpack
 import pytest
-import uvloop
 
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tcp import connect
@@ -32,6 +31,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
 from proconsul.util.errors import RemoteError
+from tests.support.blocking import run_blocking
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
@@ -74,7 +74,7 @@ def peer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Peer]:
         )
     try:
         to = Destination("dc1", "s1", ("127.0.0.1", rpc))
-        asyncio.run(_leading(to, files))
+        run_blocking(_leading(to, files))
         yield Peer(to, authority, files)
     finally:
         process.terminate()
@@ -141,11 +141,7 @@ def dialer(request: pytest.FixtureRequest, peer: Peer) -> Dialer:
     return NativeDialer(_contexts(peer.authority.server("s9", "dc2")))
 
 
-def test_calls(peer: Peer, dialer: Dialer) -> None:
-    async def main() -> None:
-        async with aclosing(ConnectionPool(dialer, Metrics())) as pool:
-            await calls(pool)
-
+async def test_calls(peer: Peer, dialer: Dialer) -> None:
     async def calls(pool: ConnectionPool) -> None:
         to = peer.to
         assert await pool.ping(to, _soon())
@@ -169,23 +165,20 @@ def test_calls(peer: Peer, dialer: Dialer) -> None:
                 group.create_task(pool.rpc(to, "Status.Ping", b"\x80", _soon()))
         assert len(pool) == 1
 
-    uvloop.run(main())
+    async with aclosing(ConnectionPool(dialer, Metrics())) as pool:
+        await calls(pool)
 
 
-def test_an_unknown_method_ends_its_stream(peer: Peer, dialer: Dialer) -> None:
+async def test_an_unknown_method_ends_its_stream(peer: Peer, dialer: Dialer) -> None:
     """Not so on our servers."""
-
-    async def main() -> None:
-        stream = await dialer.dial(peer.to, Purpose.RPC_MULTI, _soon())
-        async with aclosing(YamuxSession(stream, client=True)) as session:
-            calls = RpcClientStream(await session.open_stream())
-            assert await calls.call("Status.Leader", b"\x80")
-            with pytest.raises(RemoteError, match="can't find service"):
-                await calls.call("No.Such", b"\x80")
-            with pytest.raises(TransportError):
-                await calls.call("Status.Leader", b"\x80")
-
-    uvloop.run(main())
+    stream = await dialer.dial(peer.to, Purpose.RPC_MULTI, _soon())
+    async with aclosing(YamuxSession(stream, client=True)) as session:
+        calls = RpcClientStream(await session.open_stream())
+        assert await calls.call("Status.Leader", b"\x80")
+        with pytest.raises(RemoteError, match="can't find service"):
+            await calls.call("No.Such", b"\x80")
+        with pytest.raises(TransportError):
+            await calls.call("Status.Leader", b"\x80")
 
 
 async def _rest(stream: PushStream) -> bytes:
@@ -196,54 +189,45 @@ async def _rest(stream: PushStream) -> bytes:
     return bytes(data)
 
 
-def test_snapshot_save(peer: Peer, dialer: Dialer) -> None:
-    async def main() -> None:
-        stream = await dialer.dial(peer.to, Purpose.RPC_SNAPSHOT, _soon())
-        await stream.write(_pack({"Datacenter": "dc1", "Op": 0, "AllowStale": True}))
-        # No half-close here: Consul would not read it, and closing with something unread makes its kernel
-        # drop the end of a long response.
-        assert b"\x1f\x8b" in await _rest(stream)  # the gzip archive
-
-    uvloop.run(main())
+async def test_snapshot_save(peer: Peer, dialer: Dialer) -> None:
+    stream = await dialer.dial(peer.to, Purpose.RPC_SNAPSHOT, _soon())
+    await stream.write(_pack({"Datacenter": "dc1", "Op": 0, "AllowStale": True}))
+    # No half-close here: Consul would not read it, and closing with something unread makes its kernel
+    # drop the end of a long response.
+    assert b"\x1f\x8b" in await _rest(stream)  # the gzip archive
 
 
-def test_snapshot_restore_needs_a_half_closed_stream(peer: Peer, dialer: Dialer) -> None:
+async def test_snapshot_restore_needs_a_half_closed_stream(peer: Peer, dialer: Dialer) -> None:
     async def restore() -> bytes:
         stream = await dialer.dial(peer.to, Purpose.RPC_SNAPSHOT, _soon())
         await stream.write(_pack({"Datacenter": "dc1", "Op": 1}) + b"no archive")
         await stream.write_eof()
         return await _rest(stream)
 
-    async def main() -> None:
-        response = b""
-        for _ in range(5):
-            try:
-                response = await restore()
-                break
-            except StreamError:
-                # Consul closes without reading our close_notify; if that came late, its kernel resets the
-                # connection and drops the response with it.
-                continue
-        assert b"failed to decompress snapshot" in response
-
-    uvloop.run(main())
+    response = b""
+    for _ in range(5):
+        try:
+            response = await restore()
+            break
+        except StreamError:
+            # Consul closes without reading our close_notify; if that came late, its kernel resets the
+            # connection and drops the response with it.
+            continue
+    assert b"failed to decompress snapshot" in response
 
 
-def test_refusals(peer: Peer) -> None:
-    async def main() -> None:
-        async with aclosing(ConnectionPool(DirectDialer(), Metrics())) as plain:
-            with pytest.raises(TransportError):
-                await plain.rpc(peer.to, "Status.Ping", b"\x80", _soon())
+async def test_refusals(peer: Peer) -> None:
+    async with aclosing(ConnectionPool(DirectDialer(), Metrics())) as plain:
+        with pytest.raises(TransportError):
+            await plain.rpc(peer.to, "Status.Ping", b"\x80", _soon())
 
-        async def without_certificate() -> None:
-            bare = NativeDialer(TlsContexts(TlsConfig(ca_file=peer.authority.ca_file)))
-            stream = await bare.dial(peer.to, Purpose.RPC_MULTI, _soon())
-            try:
-                await stream.read()
-            finally:
-                await stream.aclose()
+    async def without_certificate() -> None:
+        bare = NativeDialer(TlsContexts(TlsConfig(ca_file=peer.authority.ca_file)))
+        stream = await bare.dial(peer.to, Purpose.RPC_MULTI, _soon())
+        try:
+            await stream.read()
+        finally:
+            await stream.aclose()
 
-        with pytest.raises(TlsClientCertificateError):
-            await without_certificate()
-
-    uvloop.run(main())
+    with pytest.raises(TlsClientCertificateError):
+        await without_certificate()

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -41,7 +40,7 @@ async def _bytes(data: bytes) -> AsyncIterator[bytes]:
 
 
 @pytest.mark.parametrize("command", [OURS, THEIRS], ids=["ours", "theirs"])
-def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: Path) -> None:
+async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
     files, mine = authority.server("s1", "dc2"), authority.server("s1", "dc1")
     agents = Agents(tmp_path)
@@ -80,7 +79,7 @@ def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: Path) 
         )
         ready(server)
         server.put("/v1/kv/kept", "1")
-        uvloop.run(main(server.address))
+        await main(server.address)
         assert server.request("GET", "/v1/kv/kept")[0] == 200
         assert server.request("GET", "/v1/kv/goes")[0] == 404
     finally:

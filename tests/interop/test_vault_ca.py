@@ -17,10 +17,10 @@ from tests.interop.acl_support import MASTER, call, call_json
 from tests.interop.agent_support import until
 from tests.interop.login_support import secure_client
 from tests.interop.mesh_ca_support import accepted
-from tests.support.authority_support import Datacenter, made_primary, made_secondary, run
+from tests.support.authority_support import Datacenter, made_primary, made_secondary
 from tests.support.vault_support import Vault
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(60)]
 
 CONFIG, LEAF = "/v1/connect/ca/configuration", "/v1/agent/connect/ca/leaf/"
 
@@ -71,7 +71,9 @@ def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
         rotate("consul", {})
 
 
-def test_the_same_settings_write_nothing_unless_vault_has_another_root(tmp_path: Path) -> None:
+async def test_the_same_settings_write_nothing_unless_vault_has_another_root(
+    tmp_path: Path,
+) -> None:
     """Consul #12298. Each write of the roots wakes all agents."""
 
     async def test(vault: Vault) -> None:
@@ -88,7 +90,7 @@ def test_the_same_settings_write_nothing_unless_vault_has_another_root(tmp_path:
         assert dc1.ca.active_root().id != root.id
 
     with Vault(tmp_path / "vault").running() as running:
-        run(test(running))
+        await test(running)
 
 
 def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:
@@ -113,7 +115,7 @@ def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:
             assert accepted(call_json(agent, "GET", f"{LEAF}web"), root)
 
 
-def test_the_leader_logs_in_by_password_certificate_or_jwt(tmp_path: Path) -> None:
+async def test_the_leader_logs_in_by_password_certificate_or_jwt(tmp_path: Path) -> None:
     """Consul #11573, #16262, #16266. The login of Kubernetes has the same fields as that of a JWT."""
     key, file = generate(), tmp_path / "jwt"
     file.write_text(jwt.encode({"sub": "s1", "nbf": 1, "exp": 2**32}, key, "ES256") + "\n")
@@ -134,7 +136,7 @@ def test_the_leader_logs_in_by_password_certificate_or_jwt(tmp_path: Path) -> No
                 await Datacenter(**own).ca.vault_keys.client(parse_vault(own).access).renew_token()
             )
 
-        run(log_in("userpass", username="mesh", password="p"))
-        run(log_in("cert"))
-        run(log_in("jwt", role="r", path=str(file)))
-        run(log_in("kubernetes", "jwt", role="r", token_path=str(file)))
+        await log_in("userpass", username="mesh", password="p")
+        await log_in("cert")
+        await log_in("jwt", role="r", path=str(file))
+        await log_in("kubernetes", "jwt", role="r", token_path=str(file))

@@ -19,6 +19,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
 from proconsul.wire import raft
 from tests.property.fuzz_inputs import GOLDEN, Target
+from tests.support.blocking import run_blocking
 from tests.support.memory_stream import memory_pair
 
 _SOURCE = ("127.0.0.9", 7946)
@@ -52,7 +53,7 @@ def _serving(run: Callable[[bytes], Awaitable[None]]) -> Callable[[bytes], None]
         async with asyncio.timeout(30):
             await run(data)
 
-    return lambda data: asyncio.run(bounded(data))
+    return lambda data: run_blocking(bounded(data))
 
 
 class _HttpTransport:

@@ -91,8 +91,9 @@ def _same(state: LocalState, catalog: FakeCatalog) -> bool:
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(STEPS, max_size=30))
-def test_the_catalog_converges_to_the_agents_state(steps: list[tuple]) -> None:
-    async def run() -> None:
+async def test_the_catalog_converges_to_the_agents_state(steps: list[tuple]) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(anti_entropy, "RETRY_S_MIN", 0.001)
         state, catalog = LocalState(NODE.node, 0.0), _SlowCatalog()
         sync = AntiEntropy(NODE, state, catalog, tokens(), random.Random(0), 1000.0)
         task = asyncio.get_running_loop().create_task(sync.run())
@@ -115,7 +116,3 @@ def test_the_catalog_converges_to_the_agents_state(steps: list[tuple]) -> None:
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await task
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(anti_entropy, "RETRY_S_MIN", 0.001)
-        asyncio.run(run())

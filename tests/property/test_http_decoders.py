@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -34,13 +32,10 @@ JSON = st.recursive(
 
 @QUICK
 @given(st.binary(max_size=40), st.sampled_from(["GET", "PUT", "DELETE"]))
-def test_any_target_is_answered(tail: bytes, method: str) -> None:
-    async def run() -> Response:
-        api = build_api(FakeAgent(), HttpApiConfig("dc1", "n1"))
-        answer = api(Request(method, b"/v1/kv/" + tail, ("127.0.0.1", 1)))
-        return answer if isinstance(answer, Response) else await answer
-
-    answer = asyncio.run(run())
+async def test_any_target_is_answered(tail: bytes, method: str) -> None:
+    api = build_api(FakeAgent(), HttpApiConfig("dc1", "n1"))
+    answer = api(Request(method, b"/v1/kv/" + tail, ("127.0.0.1", 1)))
+    answer = answer if isinstance(answer, Response) else await answer
     assert answer.status in {200, 301, 400, 404, 500}
     assert b"\n" not in answer.head.replace(b"\r\n", b"")
 

@@ -6,11 +6,12 @@ from contextlib import aclosing
 
 import pytest
 
-from proconsul.testing import virtual_time
 from tests.property.wake_commands import RULES, Command
 from tests.property.wake_examples import CHANGES, FILLED
 from tests.property.wake_queries import ALWAYS_EMPTY, BLOCKING
 from tests.property.wake_watchers import WRITE_S, WatchedServer
+
+pytestmark = pytest.mark.virtual_time
 
 
 async def _changed_methods(
@@ -26,21 +27,23 @@ async def _changed_methods(
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_watchers_notice_that(change: str) -> None:
+async def test_watchers_notice_that(change: str) -> None:
     for rules in (None, *RULES[:2]):
-        virtual_time.run(_changed_methods(rules, FILLED, CHANGES[change]))
+        await _changed_methods(rules, FILLED, CHANGES[change])
 
 
-def test_the_examples_change_the_result_of_every_blocking_query() -> None:
+async def test_the_examples_change_the_result_of_every_blocking_query() -> None:
     writes = [
         *FILLED,
         *CHANGES["the policy of the token changes"],
         *CHANGES["a service moves behind a gateway"],
     ]
-    assert virtual_time.run(_changed_methods(None, [], writes)) == set(BLOCKING) - ALWAYS_EMPTY
+    assert await _changed_methods(None, [], writes) == set(BLOCKING) - ALWAYS_EMPTY
 
 
-def test_indexes_still_rise_when_the_local_ones_are_merged(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_indexes_still_rise_when_the_local_ones_are_merged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("proconsul.state.watch.LOCAL_INDEXES_MAX", 1)
     writes = [command for commands in CHANGES.values() for command in commands]
-    virtual_time.run(_changed_methods(None, FILLED, writes))
+    await _changed_methods(None, FILLED, writes)

@@ -37,7 +37,6 @@ from proconsul.server.replication.replicator import FOREIGN_PRIMARY
 from proconsul.state.config_graph import compiled
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Datacenter, Pair, federated
 
@@ -284,16 +283,17 @@ def seeds() -> Iterator[int]:
         yield from (*range(30), 2581214309, 3423703966)  # The last ones have found faults.
 
 
+@pytest.mark.virtual_time
 @pytest.mark.slow
 @pytest.mark.timeout(SECONDS + 240)
-def test_a_secondary_converges_and_never_loses_a_row_that_the_primary_kept(
+async def test_a_secondary_converges_and_never_loses_a_row_that_the_primary_kept(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO if "FUZZ_SEED" in os.environ else logging.CRITICAL, "proconsul")
     count = 0
     for seed in seeds():
         try:
-            virtual_time.run(run_history(seed))
+            await run_history(seed)
         except Exception as error:
             error.add_note(f"FUZZ_SEED={seed}")
             raise

@@ -166,24 +166,20 @@ async def _read(world: World, path: str, token: str) -> int:
 @pytest.mark.parametrize("acls", [False, True])
 @pytest.mark.parametrize("rows_at_once", [encoder.SHORT_ROWS, 1])
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
-def test_every_cached_response_is_the_present_one(
+async def test_every_cached_response_is_the_present_one(
     monkeypatch: pytest.MonkeyPatch, seed: int, rows_at_once: int, acls: bool
 ) -> None:
     """Responses with more than `batch_rows` rows are encoded in steps."""
     monkeypatch.setattr(encoder, "SHORT_ROWS", rows_at_once)
     world = World(seed, acls=acls)
     recalled: Counter[str] = Counter()
-
-    async def change_and_read() -> None:
-        if acls:
-            world.write_policy()
-        for _ in range(STEPS):
-            world.change()
-            for path in world.rng.sample(PATHS, 8):
-                token = world.rng.choice(("", "t1", "t2")) if acls else ""
-                recalled[path] += await _read(world, path, token)
-
-    asyncio.run(change_and_read())
+    if acls:
+        world.write_policy()
+    for _ in range(STEPS):
+        world.change()
+        for path in world.rng.sample(PATHS, 8):
+            token = world.rng.choice(("", "t1", "t2")) if acls else ""
+            recalled[path] += await _read(world, path, token)
     assert sum(recalled.values()) > STEPS // 2  # without a leader or a known token there are few
     assert acls or recalled["/v1/kv/a?consistent"]
 
@@ -196,7 +192,7 @@ async def _outcome(world: World, method: Method, body: bytes) -> bytes | str:
 
 
 @pytest.mark.parametrize("acls", [False, True])
-def test_not_modified_means_that_the_server_would_send_the_same_bytes(acls: bool) -> None:
+async def test_not_modified_means_that_the_server_would_send_the_same_bytes(acls: bool) -> None:
     world, kinds = World(3, acls=acls), Counter[str]()
     requests: list[tuple[Method, QueryOptions]] = [
         (methods.KVS_GET, kv.KeyRequest(key="b")),
@@ -223,12 +219,9 @@ def test_not_modified_means_that_the_server_would_send_the_same_bytes(acls: bool
         if outcome and isinstance(outcome, bytes):
             known[method, body] = outcome
 
-    async def change_and_read() -> None:
-        world.write_policy()
-        for _ in range(STEPS):
-            world.change()
-            for read in world.rng.sample(reads, 6):
-                await compare(*read)
-
-    asyncio.run(change_and_read())
+    world.write_policy()
+    for _ in range(STEPS):
+        world.change()
+        for read in world.rng.sample(reads, 6):
+            await compare(*read)
     assert min(kinds["sent"], kinds["confirmed"], kinds["compared"]) > 20

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import ssl
 import tempfile
 import time
-from collections.abc import Coroutine
 from types import SimpleNamespace
 from typing import Any
 
@@ -169,14 +167,6 @@ def _context(protocol: int, leaf: ca.IssuedCert, key_pem: str, roots_pem: str) -
     context.load_cert_chain(file.name)
     os.unlink(file.name)
     return context
-
-
-def run(test: Coroutine[Any, Any, None]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(20):
-            await test
-
-    asyncio.run(bounded())
 
 
 async def made_primary(**initial: Any) -> Datacenter:

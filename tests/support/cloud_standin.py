@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ from urllib.parse import parse_qs, urlsplit
 from typing_extensions import override
 
 from proconsul.cluster.discovery.resolver import Discover, default_providers
-from tests.support.federation_support import run
+from tests.support.blocking import run_blocking
 
 Query = dict[str, list[str]]
 Answer = tuple[int, str, str]
@@ -78,10 +79,5 @@ def as_json(value: Any, status: int = 200) -> Answer:
 
 
 def discover(entry: str) -> list[str]:
-    found: list[str] = []
-
-    async def main() -> None:
-        found.extend(await Discover(default_providers()).addrs(entry))
-
-    run(main)
-    return found
+    lookup = Discover(default_providers()).addrs(entry)
+    return list(run_blocking(asyncio.wait_for(lookup, 60)))

@@ -40,6 +40,7 @@ from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.blocking import run_blocking
 
 
 class Only:
@@ -175,7 +176,7 @@ class ServerInMemory:
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
         call = Call(may if may is not None else AllowAll(), None)
-        return asyncio.run(endpoint.handler(request, call))  # type: ignore[arg-type]
+        return run_blocking(endpoint.handler(request, call))  # type: ignore[arg-type]
 
 
 def only_ok() -> Authorizer:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
-import inspect
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -121,22 +119,13 @@ class Cluster:
         return self.first.store.acl.token_by_secret(secret).value is not None
 
 
-def with_primary(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Runs an asynchronous test with a started `Cluster` as its first argument, followed by fixtures."""
-
-    async def main(directory: Path, fixtures: dict[str, Any]) -> None:
-        async with AsyncExitStack() as stack:
-            cluster = Cluster(directory, stack)
-            tokens = cluster.initial_tokens
-            tls_files.create_first(directory / "s1", AgentName("dc1", "s1", True, (LOOPBACK,)))
-            cluster.first = await cluster.start(
-                "s1", "dc1", tokens, bootstrap=True, master_token=ROOT, initial_tokens=tokens
-            )
-            await test(cluster, **fixtures)
-
-    def run(tmp_path: Path, **fixtures: Any) -> None:
-        asyncio.run(main(tmp_path, fixtures))
-
-    first, *rest = inspect.signature(test).parameters.values()
-    run.__dict__["__signature__"] = inspect.Signature([first.replace(name="tmp_path"), *rest])
-    return run
+async def started_primary(tmp_path: Path) -> AsyncIterator[Cluster]:
+    """Yields a `Cluster` whose first server runs. Test modules declare it as their fixture `cluster`."""
+    async with AsyncExitStack() as stack:
+        cluster = Cluster(tmp_path, stack)
+        tokens = cluster.initial_tokens
+        tls_files.create_first(tmp_path / "s1", AgentName("dc1", "s1", True, (LOOPBACK,)))
+        cluster.first = await cluster.start(
+            "s1", "dc1", tokens, bootstrap=True, master_token=ROOT, initial_tokens=tokens
+        )
+        yield cluster

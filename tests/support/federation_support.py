@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-
-import uvloop
 
 from proconsul.domain.catalog.types import (
     CheckServiceNode,
@@ -22,7 +20,6 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server.session import RpcServerSession
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.testing.certs import CertificateFiles
 from proconsul.testing.ports import free_port
 from proconsul.testing.sni_gateway import SniGateway
@@ -30,22 +27,9 @@ from proconsul.testing.sni_gateway import SniGateway
 Address = tuple[str, int]
 
 __all__ = [
-    "SniGateway", "TestServer", "closed_port", "contexts", "gateway_node", "run", "run_in_memory", "soon",
+    "SniGateway", "TestServer", "closed_port", "contexts", "gateway_node", "soon",
     "state",
 ]  # fmt: skip
-
-
-def run(test: Callable[[], Awaitable[None]], limit_s: float = 60.0) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(limit_s):
-            await test()
-
-    uvloop.run(main())
-
-
-def run_in_memory(test: Callable[[], Awaitable[None]]) -> None:
-    """Runs a test without sockets in virtual time."""
-    virtual_time.run(asyncio.wait_for(test(), 20))
 
 
 def soon(seconds: float = 15.0) -> float:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
@@ -10,6 +9,7 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from tests.support.blocking import run_blocking
 from tests.support.http_fake_agent import FakeAgent
 
 
@@ -29,9 +29,9 @@ async def ask(
 
 
 def get(api: HttpApi, target: str, **headers: str) -> Response:
-    return asyncio.run(ask(api, "GET", target, **headers))
+    return run_blocking(ask(api, "GET", target, **headers))
 
 
 def put(api: HttpApi, target: str, body: Any = b"") -> Response:
     raw = body if isinstance(body, (bytes, str)) else json.dumps(body)
-    return asyncio.run(ask(api, "PUT", target, raw))
+    return run_blocking(ask(api, "PUT", target, raw))

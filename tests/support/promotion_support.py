@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import functools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -27,14 +25,6 @@ from tests.support.server_support import gossip, identity, server_config
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 ACL = AclSettings(enabled=True, default_policy="deny", token_replication=True)
-
-
-def on_a_loop(test: Callable[..., Any]) -> Callable[..., None]:
-    @functools.wraps(test)
-    def run(**fixtures: Any) -> None:
-        asyncio.run(test(**fixtures))
-
-    return run
 
 
 class Federation:

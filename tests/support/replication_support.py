@@ -10,7 +10,6 @@ import random
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
-from functools import wraps
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -42,17 +41,12 @@ from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.steps import run_to_completion
 from tests.support.endpoint_support import ServerInMemory
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
-
-
-def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
-    return wraps(test)(lambda **arguments: virtual_time.run(test(**arguments)))
 
 
 class Datacenter(ServerInMemory):

@@ -7,8 +7,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-import uvloop
-
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
@@ -21,14 +19,6 @@ from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles
 from proconsul.util.errors import ProconsulError
-
-
-def run(test: Callable[[], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(60):
-            await test()
-
-    uvloop.run(main())
 
 
 def soon(seconds: float = 30.0) -> float:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -20,6 +19,7 @@ from proconsul.server.replication.replicator import ReplicationStatus, RoundProg
 from proconsul.server.replication.source import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
+from tests.support.blocking import run_blocking
 
 
 @dataclass
@@ -76,7 +76,7 @@ class Secondary:
 
 def commit(replica: Any, rows: Any) -> ReplicationStatus:
     status = ReplicationStatus()
-    asyncio.run(
+    run_blocking(
         replica.commit(
             rows, 0, RoundProgress(status, RateLimiter(1000.0, 100), logging.getLogger())
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,7 +29,6 @@ from proconsul.rpc.table import Call, EndpointTable
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.streaming.publisher import EventPublisher
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 from tests.support.http_in_memory import HttpInMemory
 
@@ -132,10 +131,8 @@ def nodes(response: c.IndexedCheckServiceNodes) -> list[str]:
     return [row.node.node for row in response.nodes or ()]
 
 
-def scenario(test: Callable[[Client], Awaitable[None]]) -> Callable[[], None]:
-    async def main() -> None:
-        async with TaskScope("test") as scope:
-            await test(Client(scope))
-            assert not scope.restarts
-
-    return lambda: virtual_time.run(main())
+async def running_client() -> AsyncIterator[Client]:
+    """Yields a `Client` whose tasks must not crash. Test modules declare it as their fixture `client`."""
+    async with TaskScope("test") as scope:
+        yield Client(scope)
+        assert not scope.restarts

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from datetime import UTC, datetime
 from typing import Any
 
@@ -30,6 +29,7 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.pki.ca import create_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, registration
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -58,7 +58,7 @@ class Datacenter(ServerInMemory):
         request = connect.CARequest(
             op=connect.CA_SET_CONFIG, config=connect.CAConfiguration(CLUSTER)
         )
-        asyncio.run(self.apply(MessageType.CONNECT_CA, request))
+        run_blocking(self.apply(MessageType.CONNECT_CA, request))
         self.authorizer: Authorizer = AllowAll()
         self.failure: Exception | None = None
         self.fixed: dict[str, Any] = {methods.CONNECT_CA_ROOTS: ROOTS}
@@ -107,13 +107,13 @@ class TwoDatacenters:
         ).nodes
         request = FederationStateRequest(op="upsert", state=FederationState(where.datacenter, rows))
         for server in (self.dc1, self.dc2):
-            asyncio.run(server.apply(MessageType.FEDERATION_STATE, request))
+            run_blocking(server.apply(MessageType.FEDERATION_STATE, request))
 
     def why(self, source: str = "web", datacenter: str = "dc1", upstream: str = "") -> Report:
         """Asks an agent of dc1 about calls to `api`."""
         call = facts.MeshCall(source, "api", datacenter, upstream)
         known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW)
-        report = asyncio.run(collector.explain(known, "secret", self.rpc))
+        report = run_blocking(collector.explain(known, "secret", self.rpc))
         assert not known.missing
         assert (report.problem is None) == (report.verdict == "works")
         return report

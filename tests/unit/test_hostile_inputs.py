@@ -42,20 +42,17 @@ def test_hosts_are_resolvable_if_dns_can_have_them() -> None:
     assert not any(map(is_resolvable, ["", "a..b", "a" * 64, "a." * 128, "é"]))
 
 
-def test_no_event_loop_gets_a_name_that_is_slow_to_encode() -> None:
-    async def run() -> None:
-        deadline = asyncio.get_running_loop().time() + 10
-        with pytest.raises(TargetError, match="no such host"):
-            await resolve(parse_target(FOREIGN_NAME, 8301))
-        with pytest.raises(tcp.ConnectError, match="no such host"):
-            await tcp.connect((FOREIGN_NAME, 8300), deadline)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        with pytest.raises(ValueError, match="must be ASCII"):
-            await client_handshake(
-                memory_pair()[0], context, deadline=deadline, server_name=FOREIGN_NAME
-            )
-
-    asyncio.run(run())
+async def test_no_event_loop_gets_a_name_that_is_slow_to_encode() -> None:
+    deadline = asyncio.get_running_loop().time() + 10
+    with pytest.raises(TargetError, match="no such host"):
+        await resolve(parse_target(FOREIGN_NAME, 8301))
+    with pytest.raises(tcp.ConnectError, match="no such host"):
+        await tcp.connect((FOREIGN_NAME, 8300), deadline)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with pytest.raises(ValueError, match="must be ASCII"):
+        await client_handshake(
+            memory_pair()[0], context, deadline=deadline, server_name=FOREIGN_NAME
+        )
 
 
 def test_targets_of_checks_are_limited_in_length_and_in_foreign_characters() -> None:
@@ -64,7 +61,7 @@ def test_targets_of_checks_are_limited_in_length_and_in_foreign_characters() -> 
     assert "at most 16384" in (excess_in_target("a" * 16_385) or "")
 
 
-def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:
+async def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 302 Found\r\nLocation: " + b"./" * 10_000 + b"\r\n\r\n")
@@ -75,7 +72,7 @@ def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:
             await probes.http_probe(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
 
     with pytest.raises(probes.ProbeError, match="the redirect is too long"):
-        asyncio.run(run())
+        await run()
 
 
 def test_comments_and_heredocs_may_be_long() -> None:

@@ -56,7 +56,7 @@ def test_escapes_count_towards_the_length_of_a_line() -> None:
     assert len(logs.TextFormatter().format(record)) < logs.LINE_CHARS_MAX + 100
 
 
-def test_a_handler_gets_a_body_that_is_sent_in_chunks() -> None:
+async def test_a_handler_gets_a_body_that_is_sent_in_chunks() -> None:
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
         status = 200 if b"Content-Length: 6\r\n" in head else 400
@@ -64,10 +64,7 @@ def test_a_handler_gets_a_body_that_is_sent_in_chunks() -> None:
         writer.write(await reader.readexactly(6))
         writer.close()
 
-    async def send() -> tuple[int, bytes]:
-        async with await asyncio.start_server(echo, "127.0.0.1") as server:
-            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-            answer = await http_probe(url, method="POST", body=[b"ab", b"", b"cd", b"ef"])
-        return answer.status, bytes(answer.body)
-
-    assert asyncio.run(send()) == (200, b"abcdef")
+    async with await asyncio.start_server(echo, "127.0.0.1") as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        answer = await http_probe(url, method="POST", body=[b"ab", b"", b"cd", b"ef"])
+    assert (answer.status, bytes(answer.body)) == (200, b"abcdef")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import io
 import json
 import lzma
@@ -70,26 +69,23 @@ def test_inspect_names_all_records(snapshot: Path, capsys: pytest.CaptureFixture
     assert "Unknown" not in table
 
 
-def test_a_restore_needs_force(snapshot: Path) -> None:
+async def test_a_restore_needs_force(snapshot: Path) -> None:
     data = snapshot.read_bytes()
 
     async def body() -> AsyncIterator[bytes]:
         yield data
 
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            tables, restore = server.store.tables, server.snapshots.snapshot
-            with pytest.raises(
-                DomainError, match=r"nothing was restored.*Cluster peering.*way back.*-force"
-            ):
-                await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
-            assert server.store.tables is tables
-            await restore(SnapshotRequest(op=SnapshotOp.RESTORE, force=True), body())
-            assert "east" in server.store.tables.imported
-
-    asyncio.run(run())
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        tables, restore = server.store.tables, server.snapshots.snapshot
+        with pytest.raises(
+            DomainError, match=r"nothing was restored.*Cluster peering.*way back.*-force"
+        ):
+            await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
+        assert server.store.tables is tables
+        await restore(SnapshotRequest(op=SnapshotOp.RESTORE, force=True), body())
+        assert "east" in server.store.tables.imported
 
 
 @pytest.mark.parametrize("version", ["1.8.7", "1.16.4"])

@@ -21,7 +21,7 @@ import zlib
 from collections import defaultdict
 from pathlib import Path
 
-import uvloop
+from tests.support.blocking import run_blocking
 
 HERE = Path(__file__).resolve().parent
 
@@ -170,4 +170,4 @@ async def capture(path: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        uvloop.run(capture(Path(directory)))
+        run_blocking(capture(Path(directory)))

@@ -12,7 +12,7 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-import uvloop
+from tests.support.blocking import run_blocking
 
 HERE = Path(__file__).resolve().parent
 
@@ -77,4 +77,4 @@ async def capture(path: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        uvloop.run(capture(Path(directory)))
+        run_blocking(capture(Path(directory)))

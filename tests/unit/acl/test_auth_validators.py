@@ -22,8 +22,8 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
 from proconsul.testing.certs import TestAuthority
+from tests.support.blocking import run_blocking
 from tests.support.issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
-from tests.support.promotion_support import on_a_loop
 
 ISSUER, STRANGER, NOW = Issuer(), Issuer(), int(time.time())
 CLAIMS = ISSUER.claims()
@@ -41,7 +41,7 @@ def validator(config: dict[str, Any], kind: str = "jwt") -> Validator:
 
 
 def verify(token: str, **settings: Any) -> Any:
-    return asyncio.run(validator(ISSUER.config() | settings).verify(token, NOW)).fields
+    return run_blocking(validator(ISSUER.config() | settings).verify(token, NOW)).fields
 
 
 def signed(**changes: Any) -> str:
@@ -137,7 +137,6 @@ def test_invalid_settings_are_named() -> None:
             validator(ISSUER.config() | settings)
 
 
-@on_a_loop
 async def test_new_keys_work_immediately_and_withdrawn_ones_expire(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -160,7 +159,6 @@ async def test_new_keys_work_immediately_and_withdrawn_ones_expire(
             await remote.verify(token, time.time())
 
 
-@on_a_loop
 async def test_forged_tokens_neither_flood_the_issuer_nor_delay_valid_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -175,7 +173,6 @@ async def test_forged_tokens_neither_flood_the_issuer_nor_delay_valid_ones(
         assert len(issuer.requests) == 1
 
 
-@on_a_loop
 async def test_discovery_binds_the_issuer_and_reports_its_faults(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -211,7 +208,6 @@ def test_tls_is_never_downgraded() -> None:
         json_client.split_url("http://a/keys", referrer="https://a")
 
 
-@on_a_loop
 async def test_kubernetes_must_confirm_a_service_account(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubernetes, "trusting", lambda _: None)
     reviews, user = "/apis/authentication.k8s.io/v1/tokenreviews", "system:serviceaccount:shop:web"
@@ -233,7 +229,7 @@ async def test_kubernetes_must_confirm_a_service_account(monkeypatch: pytest.Mon
             await remote.verify(signed(), NOW)
 
 
-def test_mistakes_in_the_settings_for_kubernetes_are_named(tmp_path: Path) -> None:
+async def test_mistakes_in_the_settings_for_kubernetes_are_named(tmp_path: Path) -> None:
     ca = Path(TestAuthority(tmp_path).client("dc1").ca).read_text()
     valid = {"Host": "https://127.0.0.1:6443", "CACert": ca, "ServiceAccountJWT": signed()}
     for change, message in (
@@ -245,4 +241,4 @@ def test_mistakes_in_the_settings_for_kubernetes_are_named(tmp_path: Path) -> No
         with pytest.raises(DomainError, match=message):
             validator(valid | change, "kubernetes")
     with pytest.raises(PermissionDeniedError, match="JWT"):
-        asyncio.run(validator(valid, "kubernetes").verify("a", NOW))
+        await validator(valid, "kubernetes").verify("a", NOW)

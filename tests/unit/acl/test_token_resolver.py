@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -26,6 +25,9 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+
+pytestmark = pytest.mark.deadline(30)
+
 
 POLICY = ACLPolicy(id="p", name="reads", rules='key_prefix "" { policy = "read" }')
 TOKEN = ACLToken(accessor_id="a", secret_id="s", policies=[ACLLink("p")])
@@ -95,137 +97,99 @@ class World:
         return (await self.resolver.resolve(secret)).key_read("k")
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    async def run() -> None:
-        async with asyncio.timeout(30):
-            await scene()
-
-    asyncio.run(run())
-
-
-def test_a_token_is_asked_for_once_and_then_known_until_its_time_is_over() -> None:
-    async def scene() -> None:
-        world = World()
-        assert world.resolver.known("s") is None
-        assert await asyncio.gather(*(world.reads() for _ in range(5))) == [True] * 5
-        assert sorted(world.servers.asked, key=str) == [
-            methods.ACL_POLICY_RESOLVE,
-            methods.ACL_TOKEN_READ,
-        ]
-        assert world.resolver.known("s") is await world.resolver.resolve("s")
-        world.now += 31
-        assert world.resolver.known("s") is None
-        assert await world.reads()
-        assert len(world.servers.asked) == 4
-
-    play(scene)
+async def test_a_token_is_asked_for_once_and_then_known_until_its_time_is_over() -> None:
+    world = World()
+    assert world.resolver.known("s") is None
+    assert await asyncio.gather(*(world.reads() for _ in range(5))) == [True] * 5
+    assert sorted(world.servers.asked, key=str) == [
+        methods.ACL_POLICY_RESOLVE,
+        methods.ACL_TOKEN_READ,
+    ]
+    assert world.resolver.known("s") is await world.resolver.resolve("s")
+    world.now += 31
+    assert world.resolver.known("s") is None
+    assert await world.reads()
+    assert len(world.servers.asked) == 4
 
 
-def test_tokens_with_equal_rules_get_the_same_authorizer() -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.tokens["t"] = ACLToken(
-            accessor_id="b", secret_id="t", policies=[ACLLink("p")]
-        )
-        assert await world.resolver.resolve("s") is await world.resolver.resolve("t")
-
-    play(scene)
+async def test_tokens_with_equal_rules_get_the_same_authorizer() -> None:
+    world = World()
+    world.servers.tokens["t"] = ACLToken(accessor_id="b", secret_id="t", policies=[ACLLink("p")])
+    assert await world.resolver.resolve("s") is await world.resolver.resolve("t")
 
 
-def test_roles_bring_their_policies_and_identities() -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.roles["r"] = ACLRole(
-            id="r", policies=[ACLLink("p")], service_identities=[ACLServiceIdentity("web")]
-        )
-        world.servers.tokens["t"] = ACLToken(secret_id="t", roles=[ACLLink("r")])
-        may = await world.resolver.resolve("t")
-        assert may.key_read("k")
-        assert may.service_write("web-sidecar-proxy")
-        assert not may.service_write("api")
-
-    play(scene)
+async def test_roles_bring_their_policies_and_identities() -> None:
+    world = World()
+    world.servers.roles["r"] = ACLRole(
+        id="r", policies=[ACLLink("p")], service_identities=[ACLServiceIdentity("web")]
+    )
+    world.servers.tokens["t"] = ACLToken(secret_id="t", roles=[ACLLink("r")])
+    may = await world.resolver.resolve("t")
+    assert may.key_read("k")
+    assert may.service_write("web-sidecar-proxy")
+    assert not may.service_write("api")
 
 
-def test_others_have_their_turn_while_long_rules_are_read_which_no_request_pays_for() -> None:
-    async def scene() -> None:
-        world = World()
-        budget_s.set(0.0)
-        rules = "\n".join(f'key "{n}" {{ policy = "read" }}' for n in range(3000))
-        rules += '\nkey "k" { policy = "read" }'
-        world.servers.policies["p"] = replace(POLICY, rules=rules)
-        reading = asyncio.ensure_future(world.reads())
-        iterations = 0
-        while not reading.done():
-            await asyncio.sleep(0)
-            iterations += 1
-        assert reading.result()
-        assert iterations > 10
-
-    play(scene)
+async def test_others_have_their_turn_while_long_rules_are_read_which_no_request_pays_for() -> None:
+    world = World()
+    budget_s.set(0.0)
+    rules = "\n".join(f'key "{n}" {{ policy = "read" }}' for n in range(3000))
+    rules += '\nkey "k" { policy = "read" }'
+    world.servers.policies["p"] = replace(POLICY, rules=rules)
+    reading = asyncio.ensure_future(world.reads())
+    iterations = 0
+    while not reading.done():
+        await asyncio.sleep(0)
+        iterations += 1
+    assert reading.result()
+    assert iterations > 10
 
 
-def test_policies_for_other_datacenters_do_not_count() -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.policies["p"] = ACLPolicy(id="p", rules=POLICY.rules, datacenters=["dc2"])
-        assert not await world.reads()
-
-    play(scene)
+async def test_policies_for_other_datacenters_do_not_count() -> None:
+    world = World()
+    world.servers.policies["p"] = ACLPolicy(id="p", rules=POLICY.rules, datacenters=["dc2"])
+    assert not await world.reads()
 
 
-def test_unknown_and_root_tokens_are_refused() -> None:
-    async def scene() -> None:
-        world = World()
-        with pytest.raises(errors.AclNotFoundError):
-            await world.resolver.resolve("nobody")
-        for root in ("allow", "deny", "manage"):
-            with pytest.raises(RootDeniedError, match="Cannot resolve root ACL"):
-                await world.resolver.resolve(root)
-
-    play(scene)
+async def test_unknown_and_root_tokens_are_refused() -> None:
+    world = World()
+    with pytest.raises(errors.AclNotFoundError):
+        await world.resolver.resolve("nobody")
+    for root in ("allow", "deny", "manage"):
+        with pytest.raises(RootDeniedError, match="Cannot resolve root ACL"):
+            await world.resolver.resolve(root)
 
 
 @pytest.mark.parametrize("index", [None, 1, 7])
 @pytest.mark.parametrize("down_policy", ["extend-cache", "async-cache"])
-def test_a_token_that_was_too_new_works_as_soon_as_the_servers_have_it(
+async def test_a_token_that_was_too_new_works_as_soon_as_the_servers_have_it(
     index: int | None, down_policy: str
 ) -> None:
     """Consul #12885."""
-
-    async def scene() -> None:
-        world = World(down_policy=down_policy)
-        world.servers.index_without = index
-        with pytest.raises(errors.AclNotFoundError):
-            await world.resolver.resolve("new")
-        world.servers.tokens["new"] = TOKEN
-        assert world.resolver.peek("new") == (False, None)
-        assert await world.reads("new")
-
-    play(scene)
+    world = World(down_policy=down_policy)
+    world.servers.index_without = index
+    with pytest.raises(errors.AclNotFoundError):
+        await world.resolver.resolve("new")
+    world.servers.tokens["new"] = TOKEN
+    assert world.resolver.peek("new") == (False, None)
+    assert await world.reads("new")
 
 
 @pytest.mark.parametrize("down_policy", ["extend-cache", "allow"])
-def test_a_refused_token_stays_refused_when_the_servers_fail(down_policy: str) -> None:
-    async def scene() -> None:
-        world = World(default_policy="allow", down_policy=down_policy)
-        for failure in (None, errors.NoServersError()):
-            world.servers.failure = failure
-            with pytest.raises(errors.AclNotFoundError):
-                await world.resolver.resolve("deleted")
-
-    play(scene)
+async def test_a_refused_token_stays_refused_when_the_servers_fail(down_policy: str) -> None:
+    world = World(default_policy="allow", down_policy=down_policy)
+    for failure in (None, errors.NoServersError()):
+        world.servers.failure = failure
+        with pytest.raises(errors.AclNotFoundError):
+            await world.resolver.resolve("deleted")
 
 
-def test_a_local_token_of_another_datacenter_is_refused() -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.tokens["l"] = ACLToken(secret_id="l", local=True)
-        world.servers.source_datacenter = "dc2"
-        with pytest.raises(errors.PermissionDeniedError, match='local token in datacenter "dc2"'):
-            await world.resolver.resolve("l")
-
-    play(scene)
+async def test_a_local_token_of_another_datacenter_is_refused() -> None:
+    world = World()
+    world.servers.tokens["l"] = ACLToken(secret_id="l", local=True)
+    world.servers.source_datacenter = "dc2"
+    with pytest.raises(errors.PermissionDeniedError, match='local token in datacenter "dc2"'):
+        await world.resolver.resolve("l")
 
 
 @pytest.mark.parametrize(
@@ -237,104 +201,87 @@ def test_a_local_token_of_another_datacenter_is_refused() -> None:
         ("async-cache", True, False),
     ],
 )
-def test_when_nobody_answers_the_down_policy_decides(
+async def test_when_nobody_answers_the_down_policy_decides(
     down_policy: str, cached: bool, fresh: bool
 ) -> None:
-    async def scene() -> None:
-        world = World(down_policy=down_policy)
-        assert await world.reads()
-        world.servers.failure = ProconsulError("rpc error: no route")
-        world.now += 100
-        assert await world.reads() is cached
-        world.servers.tokens["t"] = TOKEN
-        assert await world.reads("t") is fresh
-
-    play(scene)
+    world = World(down_policy=down_policy)
+    assert await world.reads()
+    world.servers.failure = ProconsulError("rpc error: no route")
+    world.now += 100
+    assert await world.reads() is cached
+    world.servers.tokens["t"] = TOKEN
+    assert await world.reads("t") is fresh
 
 
-def test_async_cache_answers_from_what_is_old_and_asks_behind_it() -> None:
-    async def scene() -> None:
-        world = World(down_policy="async-cache")
-        assert await world.reads()
-        world.servers.tokens.clear()
-        world.now += 100
-        assert world.resolver.known("s") is not None
-        with pytest.raises(errors.AclNotFoundError):  # noqa: PT012
-            while True:  # until the answer is there; `play` bounds it
-                await world.resolver.resolve("s")
-                await asyncio.sleep(0.001)
-
-    play(scene)
+async def test_async_cache_answers_from_what_is_old_and_asks_behind_it() -> None:
+    world = World(down_policy="async-cache")
+    assert await world.reads()
+    world.servers.tokens.clear()
+    world.now += 100
+    assert world.resolver.known("s") is not None
+    with pytest.raises(errors.AclNotFoundError):  # noqa: PT012
+        while True:  # until the answer is there; `play` bounds it
+            await world.resolver.resolve("s")
+            await asyncio.sleep(0.001)
 
 
-def test_a_client_takes_acls_for_off_while_its_servers_say_so() -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.failure = ProconsulError(errors.ACL_DISABLED)
-        assert await world.resolver.resolve("s") is EVERYTHING
-        world.servers.failure = None
-        assert await world.resolver.resolve("nobody") is EVERYTHING
-        world.now += 121
-        with pytest.raises(errors.AclNotFoundError):
-            await world.resolver.resolve("nobody")
-
-    play(scene)
+async def test_a_client_takes_acls_for_off_while_its_servers_say_so() -> None:
+    world = World()
+    world.servers.failure = ProconsulError(errors.ACL_DISABLED)
+    assert await world.resolver.resolve("s") is EVERYTHING
+    world.servers.failure = None
+    assert await world.resolver.resolve("nobody") is EVERYTHING
+    world.now += 121
+    with pytest.raises(errors.AclNotFoundError):
+        await world.resolver.resolve("nobody")
 
 
-def test_a_token_that_lost_a_policy_meanwhile_is_looked_up_again() -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.tokens["s"], world.servers.next_token = TOKEN, ACLToken(secret_id="s")
-        assert not await world.reads()
-        assert world.servers.asked == [
-            methods.ACL_TOKEN_READ,
-            methods.ACL_POLICY_RESOLVE,
-            methods.ACL_TOKEN_READ,
-        ]
-
-    play(scene)
+async def test_a_token_that_lost_a_policy_meanwhile_is_looked_up_again() -> None:
+    world = World()
+    world.servers.tokens["s"], world.servers.next_token = TOKEN, ACLToken(secret_id="s")
+    assert not await world.reads()
+    assert world.servers.asked == [
+        methods.ACL_TOKEN_READ,
+        methods.ACL_POLICY_RESOLVE,
+        methods.ACL_TOKEN_READ,
+    ]
 
 
-def test_who_needs_more_does_not_take_the_answer_to_less() -> None:
+async def test_who_needs_more_does_not_take_the_answer_to_less() -> None:
     """One policy is too old and asked for; while that takes its time the other grows old, too."""
-
-    async def scene() -> None:
-        world = World()
-        servers = world.servers
-        servers.policies["q"] = ACLPolicy(id="q", name="q", rules='key "k" { policy = "deny" }')
-        servers.tokens["t"] = ACLToken(accessor_id="b", secret_id="t", policies=[ACLLink("p")])
-        assert await world.reads("t")
-        world.now += 20
-        servers.tokens["s"] = ACLToken(
-            accessor_id="a", secret_id="s", policies=[ACLLink("p"), ACLLink("q")]
-        )
-        assert not await world.reads()
-        world.now += 20
-        servers.gives_policies.clear()
-        calls = len(servers.asked)
-        first = asyncio.ensure_future(world.reads())
-        while len(servers.asked) == calls:  # noqa: ASYNC110
-            await asyncio.sleep(0)
-        world.now += 20
-        second = asyncio.ensure_future(world.reads())
-        for _ in range(5):
-            await asyncio.sleep(0)
-        servers.gives_policies.set()
-        assert not any(await asyncio.gather(first, second))
-
-    play(scene)
+    world = World()
+    servers = world.servers
+    servers.policies["q"] = ACLPolicy(id="q", name="q", rules='key "k" { policy = "deny" }')
+    servers.tokens["t"] = ACLToken(accessor_id="b", secret_id="t", policies=[ACLLink("p")])
+    assert await world.reads("t")
+    world.now += 20
+    servers.tokens["s"] = ACLToken(
+        accessor_id="a", secret_id="s", policies=[ACLLink("p"), ACLLink("q")]
+    )
+    assert not await world.reads()
+    world.now += 20
+    servers.gives_policies.clear()
+    calls = len(servers.asked)
+    first = asyncio.ensure_future(world.reads())
+    while len(servers.asked) == calls:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    world.now += 20
+    second = asyncio.ensure_future(world.reads())
+    for _ in range(5):
+        await asyncio.sleep(0)
+    servers.gives_policies.set()
+    assert not any(await asyncio.gather(first, second))
 
 
-def test_that_nobody_answers_is_told_once_in_a_while(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
-        world = World()
-        world.servers.failure = ProconsulError("EOF")
-        for secret in "abcd":
-            assert not await world.reads(secret)
-        world.servers.failure = ProconsulError("another")
-        assert not await world.reads("e")
-
-    play(scene)
+async def test_that_nobody_answers_is_told_once_in_a_while(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    world = World()
+    world.servers.failure = ProconsulError("EOF")
+    for secret in "abcd":
+        assert not await world.reads(secret)
+    world.servers.failure = ProconsulError("another")
+    assert not await world.reads("e")
     lines = [r.getMessage() for r in caplog.records if r.levelname == "ERROR"]
     assert [line.rpartition(": ")[2] for line in lines] == ["EOF", "another"]
 

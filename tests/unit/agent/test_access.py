@@ -142,105 +142,82 @@ CASES: list[tuple[Ask, dict[str, str]]] = [
 
 
 @pytest.mark.parametrize(("ask", "answers"), CASES)
-def test_who_may_what(ask: Ask, answers: dict[str, str]) -> None:
-    async def scene() -> None:
-        access = world()
-        for token, refusal in answers.items():
-            if not refusal:
-                await ask(access, token)
-                continue
+async def test_who_may_what(ask: Ask, answers: dict[str, str]) -> None:
+    access = world()
+    for token, refusal in answers.items():
+        if not refusal:
+            await ask(access, token)
+            continue
+        with pytest.raises(errors.PermissionDeniedError) as caught:
+            await ask(access, token)
+        cause = "" if refusal == "-" else f": {refusal}"
+        assert str(caught.value) == f"Permission denied{cause}"
+    await ask(world(enabled=False), "whatever")
+
+
+async def test_whether_a_hidden_service_or_check_exists_is_not_told() -> None:
+    access = world()
+    for authorize, there in (
+        (access.authorize_service_update, "web1"),
+        (access.authorize_check_update, "up"),
+    ):
+        for service_id in (there, "none"):
             with pytest.raises(errors.PermissionDeniedError) as caught:
-                await ask(access, token)
-            cause = "" if refusal == "-" else f": {refusal}"
-            assert str(caught.value) == f"Permission denied{cause}"
-        await ask(world(enabled=False), "whatever")
-
-    asyncio.run(scene())
-
-
-def test_whether_a_hidden_service_or_check_exists_is_not_told() -> None:
-    async def scene() -> None:
-        access = world()
-        for authorize, there in (
-            (access.authorize_service_update, "web1"),
-            (access.authorize_check_update, "up"),
-        ):
-            for service_id in (there, "none"):
-                with pytest.raises(errors.PermissionDeniedError) as caught:
-                    await run_check(access, "", authorize, service_id)
-                assert str(caught.value) == "Permission denied"
-        for service_id in ("web1", "none"):
-            assert await access.visible_service("node", service_id) is None
-            with pytest.raises(errors.PermissionDeniedError):
-                await access.visible_service("", service_id)
-        assert await access.visible_service("reader", "web1") is not None
-
-    asyncio.run(scene())
-
-
-def test_a_check_follows_only_services_that_the_caller_may_read() -> None:
-    async def scene() -> None:
-        access, follows = world(), CheckType(alias_service="web1")
-        for token in ("web", "reader"):
-            await access.require_alias_read(token, [follows])
-        await access.require_alias_read(
-            "db", [CheckType(alias_service="none"), CheckType(tcp="x:1")]
-        )
+                await run_check(access, "", authorize, service_id)
+            assert str(caught.value) == "Permission denied"
+    for service_id in ("web1", "none"):
+        assert await access.visible_service("node", service_id) is None
         with pytest.raises(errors.PermissionDeniedError):
-            await access.require_alias_read("db", [follows])
-
-    asyncio.run(scene())
-
-
-def test_only_what_may_be_read_is_shown() -> None:
-    async def scene() -> None:
-        access = world()
-        assert list((await access.services("web")).rows) == ["web1"]
-        assert list((await access.services("db")).rows) == []
-        assert [one.id for one in await access.services_named("web", "web")] == ["web1"]
-        with pytest.raises(errors.PermissionDeniedError):
-            await access.services_named("db", "web")
-        assert list((await access.checks("web")).rows) == ["up"]
-        assert list((await access.checks("node")).rows) == ["disk"]
-
-    asyncio.run(scene())
+            await access.visible_service("", service_id)
+    assert await access.visible_service("reader", "web1") is not None
 
 
-def test_only_members_that_may_be_read_are_shown() -> None:
-    async def scene() -> None:
-        members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
-        core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
-        membership = AgentMembership("dc1", core, world())
-        assert (await membership.members(False, "reader")).rows == members
-        assert (await membership.members(False, "node")).rows == members[:1]
-        assert (await membership.members(True, "reader")).rows == []
+async def test_a_check_follows_only_services_that_the_caller_may_read() -> None:
+    access, follows = world(), CheckType(alias_service="web1")
+    for token in ("web", "reader"):
+        await access.require_alias_read(token, [follows])
+    await access.require_alias_read("db", [CheckType(alias_service="none"), CheckType(tcp="x:1")])
+    with pytest.raises(errors.PermissionDeniedError):
+        await access.require_alias_read("db", [follows])
 
-    asyncio.run(scene())
+
+async def test_only_what_may_be_read_is_shown() -> None:
+    access = world()
+    assert list((await access.services("web")).rows) == ["web1"]
+    assert list((await access.services("db")).rows) == []
+    assert [one.id for one in await access.services_named("web", "web")] == ["web1"]
+    with pytest.raises(errors.PermissionDeniedError):
+        await access.services_named("db", "web")
+    assert list((await access.checks("web")).rows) == ["up"]
+    assert list((await access.checks("node")).rows) == ["disk"]
+
+
+async def test_only_members_that_may_be_read_are_shown() -> None:
+    members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
+    core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
+    membership = AgentMembership("dc1", core, world())
+    assert (await membership.members(False, "reader")).rows == members
+    assert (await membership.members(False, "node")).rows == members[:1]
+    assert (await membership.members(True, "reader")).rows == []
 
 
 @pytest.mark.parametrize(
     ("token", "error"), [("none", errors.AclNotFoundError), ("allow", RootDeniedError)]
 )
-def test_tokens_that_are_none(token: str, error: type[Exception]) -> None:
-    async def scene() -> None:
-        with pytest.raises(error):
-            await world().authorizer(token)
-
-    asyncio.run(scene())
+async def test_tokens_that_are_none(token: str, error: type[Exception]) -> None:
+    with pytest.raises(error):
+        await world().authorizer(token)
 
 
-def test_what_is_not_registered_cannot_be_changed() -> None:
-    async def scene() -> None:
-        access = world()
-        with pytest.raises(UnknownIdError, match='Unknown service ID "nope"'):
-            await run_check(access, "web", access.authorize_service_update, "nope")
-        with pytest.raises(UnknownIdError, match='Unknown check ID "nope"'):
-            await run_check(access, "web", access.authorize_check_update, "nope")
-        without = world(enabled=False)
-        with pytest.raises(UnknownIdError):
-            await run_check(without, "", without.authorize_service_update, "nope")
-
-    asyncio.run(scene())
+async def test_what_is_not_registered_cannot_be_changed() -> None:
+    access = world()
+    with pytest.raises(UnknownIdError, match='Unknown service ID "nope"'):
+        await run_check(access, "web", access.authorize_service_update, "nope")
+    with pytest.raises(UnknownIdError, match='Unknown check ID "nope"'):
+        await run_check(access, "web", access.authorize_check_update, "nope")
+    without = world(enabled=False)
+    with pytest.raises(UnknownIdError):
+        await run_check(without, "", without.authorize_service_update, "nope")
 
 
 def test_only_tokens_that_exist_identify_a_client() -> None:
@@ -260,12 +237,12 @@ def test_only_tokens_that_exist_identify_a_client() -> None:
     ("service_id", "check_id"),
     [("WEB1", "own"), ("web2", "own"), ("Consul", "own"), ("db", "UP"), ("db", "LOAD")],
 )
-def test_a_foreign_id_cannot_be_taken_in_another_case(service_id: str, check_id: str) -> None:
+async def test_a_foreign_id_cannot_be_taken_in_another_case(service_id: str, check_id: str) -> None:
     """Its deregistration, with the agent's token, would remove the owner's row from the catalog."""
     local = LocalState("me", 300.0)
     local.add_service(service("web", id="Web2"))
     local.add_check(c.HealthCheck(check_id="Load"), now=0.0)
     access = world(local=local)
-    asyncio.run(access.require_service_write("web", service("web", id="WEB1"), ["UP"]))
+    await access.require_service_write("web", service("web", id="WEB1"), ["UP"])
     with pytest.raises(errors.PermissionDeniedError):
-        asyncio.run(access.require_service_write("db", service("db", id=service_id), [check_id]))
+        await access.require_service_write("db", service("db", id=service_id), [check_id])

@@ -5,7 +5,7 @@ import contextlib
 import os
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +40,9 @@ from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.server_support import client, identity, server_config, statuses
+
+pytestmark = pytest.mark.deadline(20)
+
 
 TTL = 30_000_000_000
 WEB = ServiceDefinition(c.NodeService(service="web", port=80), (CheckType(ttl_ns=TTL),))
@@ -89,80 +92,63 @@ async def _running(
             await agent.aclose()
 
 
-def _run(test: Callable[[], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(20):
-            await test()
-
-    asyncio.run(main())
-
-
 def _server(agent: Agent) -> Server:
     assert isinstance(agent.core, ServerCore)
     return agent.core.server
 
 
-def test_what_keeps_a_registration_waiting_keeps_nobody_else(
+async def test_what_keeps_a_registration_waiting_keeps_nobody_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither the event loop with the disk, nor others' registrations with the permissions of a token."""
+    agent = _agent("s1", tmp_path)
+    async with _running(agent, services=(WEB,)):
+        threads: list[threading.Thread] = []
+        monkeypatch.setattr(os, "fsync", lambda _file: threads.append(threading.current_thread()))
+        known = agent.access.authorizer
 
-    async def test() -> None:
-        agent = _agent("s1", tmp_path)
-        async with _running(agent, services=(WEB,)):
-            threads: list[threading.Thread] = []
-            monkeypatch.setattr(
-                os, "fsync", lambda _file: threads.append(threading.current_thread())
-            )
-            known = agent.access.authorizer
+        async def authorizer(token: str) -> Any:
+            if token == "unknown":
+                await asyncio.Event().wait()
+            return await known(token)
 
-            async def authorizer(token: str) -> Any:
-                if token == "unknown":
-                    await asyncio.Event().wait()
-                return await known(token)
-
-            monkeypatch.setattr(agent.access, "authorizer", authorizer)
-            strangers = [
-                asyncio.ensure_future(agent.guarded.remove_service("web", "unknown")),
-                asyncio.ensure_future(agent.guarded.remove_check("service:web", "unknown")),
-                asyncio.ensure_future(agent.guarded.begin_maintenance("web", "", "unknown")),
-            ]
-            await asyncio.sleep(0)
-            await agent.guarded.begin_maintenance("web", "", "")
-            await agent.guarded.begin_maintenance(None, "", "")
-            assert len(threads) >= 2
-            assert threading.main_thread() not in threads
-            for stranger in strangers:
-                stranger.cancel()
-
-    _run(test)
+        monkeypatch.setattr(agent.access, "authorizer", authorizer)
+        strangers = [
+            asyncio.ensure_future(agent.guarded.remove_service("web", "unknown")),
+            asyncio.ensure_future(agent.guarded.remove_check("service:web", "unknown")),
+            asyncio.ensure_future(agent.guarded.begin_maintenance("web", "", "unknown")),
+        ]
+        await asyncio.sleep(0)
+        await agent.guarded.begin_maintenance("web", "", "")
+        await agent.guarded.begin_maintenance(None, "", "")
+        assert len(threads) >= 2
+        assert threading.main_thread() not in threads
+        for stranger in strangers:
+            stranger.cancel()
 
 
-def test_registrations_reach_the_catalog_and_reports_follow(tmp_path: Path) -> None:
-    async def test() -> None:
-        agent = _agent("s1", tmp_path)
-        async with _running(agent, services=(WEB,)):
-            server = _server(agent)
-            await until(lambda: statuses(server, "s1").get("service:web") == c.CRITICAL)
-            await agent.guarded.update_ttl("service:web", c.PASSING, "fine", "")
-            await until(lambda: statuses(server, "s1").get("service:web") == c.PASSING)
-            await agent.guarded.begin_maintenance("web", "because", "")
-            await agent.guarded.begin_maintenance(None, "", "")
-            await until(lambda: c.NODE_MAINTENANCE in statuses(server, "s1"))
-            await agent.guarded.add_check(CheckDefinition(name="disk", ttl_ns=TTL), token="")
-            await until(lambda: "disk" in statuses(server, "s1"))
-            await agent.guarded.remove_check("disk", "")
-            changed = asyncio.ensure_future(agent.local.service_changed("web", 5.0))
-            await asyncio.sleep(0)
-            await agent.guarded.remove_service("web", "")
-            await changed
-            await agent.local.service_changed("web", 0.01)
-            await until(lambda: set(statuses(server, "s1")) == {"serfHealth", c.NODE_MAINTENANCE})
-            assert (await agent.access.services("")).rows == {}
-            assert set((await agent.access.checks("")).rows) == {c.NODE_MAINTENANCE}
-            assert await agent.access.visible_service("", "web") is None
-
-    _run(test)
+async def test_registrations_reach_the_catalog_and_reports_follow(tmp_path: Path) -> None:
+    agent = _agent("s1", tmp_path)
+    async with _running(agent, services=(WEB,)):
+        server = _server(agent)
+        await until(lambda: statuses(server, "s1").get("service:web") == c.CRITICAL)
+        await agent.guarded.update_ttl("service:web", c.PASSING, "fine", "")
+        await until(lambda: statuses(server, "s1").get("service:web") == c.PASSING)
+        await agent.guarded.begin_maintenance("web", "because", "")
+        await agent.guarded.begin_maintenance(None, "", "")
+        await until(lambda: c.NODE_MAINTENANCE in statuses(server, "s1"))
+        await agent.guarded.add_check(CheckDefinition(name="disk", ttl_ns=TTL), token="")
+        await until(lambda: "disk" in statuses(server, "s1"))
+        await agent.guarded.remove_check("disk", "")
+        changed = asyncio.ensure_future(agent.local.service_changed("web", 5.0))
+        await asyncio.sleep(0)
+        await agent.guarded.remove_service("web", "")
+        await changed
+        await agent.local.service_changed("web", 0.01)
+        await until(lambda: set(statuses(server, "s1")) == {"serfHealth", c.NODE_MAINTENANCE})
+        assert (await agent.access.services("")).rows == {}
+        assert set((await agent.access.checks("")).rows) == {c.NODE_MAINTENANCE}
+        assert await agent.access.visible_service("", "web") is None
 
 
 def test_the_checks_of_thousands_of_instances_are_sorted_out_once() -> None:
@@ -184,38 +170,34 @@ def test_the_checks_of_thousands_of_instances_are_sorted_out_once() -> None:
     assert_brief(sorting_out, 0.2)
 
 
-def test_sidecars_that_are_registered_concurrently_get_different_ports(tmp_path: Path) -> None:
-    async def test() -> None:
-        agent = _agent("s1", tmp_path)
-        async with _running(agent):
-            connect = c.ServiceConnect(sidecar_service={})
-            services = [c.NodeService(id=name, service=name, connect=connect) for name in "ab"]
-            await asyncio.gather(
-                *(
-                    agent.guarded.add_service(
-                        ServiceDefinition(each), replace_existing_checks=False, token=""
-                    )
-                    for each in services
+async def test_sidecars_that_are_registered_concurrently_get_different_ports(
+    tmp_path: Path,
+) -> None:
+    agent = _agent("s1", tmp_path)
+    async with _running(agent):
+        connect = c.ServiceConnect(sidecar_service={})
+        services = [c.NodeService(id=name, service=name, connect=connect) for name in "ab"]
+        await asyncio.gather(
+            *(
+                agent.guarded.add_service(
+                    ServiceDefinition(each), replace_existing_checks=False, token=""
                 )
+                for each in services
             )
-            assert len({each.port for each in agent.local.services().values() if each.kind}) == 2
-
-    _run(test)
-
-
-def test_a_service_that_is_critical_too_long_goes(tmp_path: Path) -> None:
-    async def test() -> None:
-        agent = _agent("s1", tmp_path)
-        dying = CheckType(ttl_ns=TTL, deregister_critical_service_after_ns=1)
-        async with _running(agent):
-            definition = ServiceDefinition(c.NodeService(service="web"), (dying,))
-            await agent.guarded.add_service(definition, replace_existing_checks=False, token="")
-            await until(lambda: not agent.local.services())
-
-    _run(test)
+        )
+        assert len({each.port for each in agent.local.services().values() if each.kind}) == 2
 
 
-def test_others_are_served_while_a_registration_waits_for_the_disk(
+async def test_a_service_that_is_critical_too_long_goes(tmp_path: Path) -> None:
+    agent = _agent("s1", tmp_path)
+    dying = CheckType(ttl_ns=TTL, deregister_critical_service_after_ns=1)
+    async with _running(agent):
+        definition = ServiceDefinition(c.NodeService(service="web"), (dying,))
+        await agent.guarded.add_service(definition, replace_existing_checks=False, token="")
+        await until(lambda: not agent.local.services())
+
+
+async def test_others_are_served_while_a_registration_waits_for_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     served, fsync = threading.Event(), os.fsync
@@ -234,119 +216,105 @@ def test_others_are_served_while_a_registration_waits_for_the_disk(
         await agent.guarded.add_service(WEB, replace_existing_checks=False, token="")
         await agent.guarded.add_check(CheckDefinition(name="disk", ttl_ns=TTL), token="")
 
-    async def test() -> None:
-        agent = _agent("s1", tmp_path)
-        async with _running(agent):
-            monkeypatch.setattr(os, "fsync", slow)
-            registrations = asyncio.ensure_future(register(agent))
-            await serve(registrations)
-            await registrations
-            assert {"service:web", "disk"} <= set((await agent.access.checks("")).rows)
-
-    _run(test)
+    agent = _agent("s1", tmp_path)
+    async with _running(agent):
+        monkeypatch.setattr(os, "fsync", slow)
+        registrations = asyncio.ensure_future(register(agent))
+        await serve(registrations)
+        await registrations
+        assert {"service:web", "disk"} <= set((await agent.access.checks("")).rows)
 
 
-def test_views_for_http_and_info() -> None:
-    async def test() -> None:
-        agent = _agent("s1")
-        async with _running(agent):
-            await until(lambda: _server(agent).ready_for_consistent_reads)
-            info = await agent.self_info("")
-            assert info["Config"]["NodeName"] == "s1"
-            assert info["Member"].name == "s1"
-            assert info["xDS"]["SupportedProxies"]["envoy"]
-            stats = agent.stats()
-            assert stats["agent"]["check_ttls"] == "0"
-            assert stats["raft"]["state"] == "Leader"
-            assert [m.name for m in (await agent.membership.members(False, "")).rows] == ["s1"]
-            assert list((await agent.membership.members(True, "")).rows) == []
-            with pytest.raises(SerfError, match="Must be a server to join WAN"):
-                await agent.membership.join("127.0.0.1:1", True, "")
-            with pytest.raises(DefinitionError, match="No node found with name 'x'"):
-                await agent.membership.force_leave("x", False, "")
-            await agent.reload("")
-            assert agent.reloads == ["s1"]  # type: ignore[attr-defined]
-
-    _run(test)
+async def test_views_for_http_and_info() -> None:
+    agent = _agent("s1")
+    async with _running(agent):
+        await until(lambda: _server(agent).ready_for_consistent_reads)
+        info = await agent.self_info("")
+        assert info["Config"]["NodeName"] == "s1"
+        assert info["Member"].name == "s1"
+        assert info["xDS"]["SupportedProxies"]["envoy"]
+        stats = agent.stats()
+        assert stats["agent"]["check_ttls"] == "0"
+        assert stats["raft"]["state"] == "Leader"
+        assert [m.name for m in (await agent.membership.members(False, "")).rows] == ["s1"]
+        assert list((await agent.membership.members(True, "")).rows) == []
+        with pytest.raises(SerfError, match="Must be a server to join WAN"):
+            await agent.membership.join("127.0.0.1:1", True, "")
+        with pytest.raises(DefinitionError, match="No node found with name 'x'"):
+            await agent.membership.force_leave("x", False, "")
+        await agent.reload("")
+        assert agent.reloads == ["s1"]  # type: ignore[attr-defined]
 
 
-def test_the_first_comparison_waits_for_the_first_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_first_comparison_waits_for_the_first_probes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """But not for ever."""
+    agent = _agent("c1", server=False)
+    async with contextlib.aclosing(agent):
+        begun: list[float] = []
 
-    async def test() -> None:
-        agent = _agent("c1", server=False)
-        async with contextlib.aclosing(agent):
-            begun: list[float] = []
+        async def compare() -> None:
+            begun.append(asyncio.get_running_loop().time())
 
-            async def compare() -> None:
-                begun.append(asyncio.get_running_loop().time())
-
-            monkeypatch.setattr(agent.anti_entropy, "run", compare)
-            loop = asyncio.get_running_loop()
-            for timeout_s, result_after_s in ((30.0, 0.05), (0.05, 30.0)):
-                monkeypatch.setattr(agent_module, "FIRST_PROBES_S", timeout_s)
-                at = loop.time() + result_after_s
-                monkeypatch.setattr(
-                    agent.registrations, "first_results", lambda at=at: loop.time() >= at
-                )
-                started = loop.time()
-                await agent._synchronise()
-                assert 0.04 <= begun[-1] - started < 10
-
-    _run(test)
-
-
-def test_what_a_reload_changes_reaches_catalog_and_limits() -> None:
-    async def test() -> None:
-        first, second = _agent("s1"), _agent("c1", server=False)
-        async with _running(first, second):
-            server, plain = _server(first), second.core
-            assert isinstance(plain, ClientCore)
-            host, port = server.lan.local().address
-            await second.membership.join(f"{host}:{port}", False, "")
-            await until(lambda: server.store.catalog.node("c1").value)
-            second.reconfigure(
-                replace(second.settings, node_meta={"rack": "2"}, discard_check_output=True)
+        monkeypatch.setattr(agent.anti_entropy, "run", compare)
+        loop = asyncio.get_running_loop()
+        for timeout_s, result_after_s in ((30.0, 0.05), (0.05, 30.0)):
+            monkeypatch.setattr(agent_module, "FIRST_PROBES_S", timeout_s)
+            at = loop.time() + result_after_s
+            monkeypatch.setattr(
+                agent.registrations, "first_results", lambda at=at: loop.time() >= at
             )
-            second.anti_entropy.trigger_full()
-            await until(lambda: _meta(server, "c1") == {"rack": "2"})
-            assert (await second.self_info(""))["Meta"] == {"rack": "2"}
-            assert second.local.discard_output
-            plain.limit.change(0.0, 0)
-            request = DCSpecificRequest(datacenter="dc1")
-            with pytest.raises(RateExceededError):
-                await plain.call(methods.STATUS_LEADER, request)
-            plain.limit.change(-1.0, 1)
-            first.core.limit.change(0.0, 0)
-            with pytest.raises(RateExceededError):
-                await first.rpc(methods.STATUS_LEADER, request)
-            with pytest.raises(RateExceededError):
-                first.try_rpc(methods.STATUS_LEADER, request)  # a scan might have to wait
-            first.core.limit.change(-1.0, 1)
-            assert await plain.call(methods.STATUS_LEADER, request)
-
-    _run(test)
+            started = loop.time()
+            await agent._synchronise()
+            assert 0.04 <= begun[-1] - started < 10
 
 
-def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not() -> None:
-    async def test() -> None:
-        first, second = _agent("s1"), _agent("c1", server=False)
-        async with _running(first, second):
-            server, plain = _server(first), second.core
-            assert isinstance(plain, ClientCore)
-            host, port = server.lan.local().address
-            await second.membership.join(f"{host}:{port}", False, "")
-            request = DCSpecificRequest(datacenter="dc1")
+async def test_what_a_reload_changes_reaches_catalog_and_limits() -> None:
+    first, second = _agent("s1"), _agent("c1", server=False)
+    async with _running(first, second):
+        server, plain = _server(first), second.core
+        assert isinstance(plain, ClientCore)
+        host, port = server.lan.local().address
+        await second.membership.join(f"{host}:{port}", False, "")
+        await until(lambda: server.store.catalog.node("c1").value)
+        second.reconfigure(
+            replace(second.settings, node_meta={"rack": "2"}, discard_check_output=True)
+        )
+        second.anti_entropy.trigger_full()
+        await until(lambda: _meta(server, "c1") == {"rack": "2"})
+        assert (await second.self_info(""))["Meta"] == {"rack": "2"}
+        assert second.local.discard_output
+        plain.limit.change(0.0, 0)
+        request = DCSpecificRequest(datacenter="dc1")
+        with pytest.raises(RateExceededError):
+            await plain.call(methods.STATUS_LEADER, request)
+        plain.limit.change(-1.0, 1)
+        first.core.limit.change(0.0, 0)
+        with pytest.raises(RateExceededError):
+            await first.rpc(methods.STATUS_LEADER, request)
+        with pytest.raises(RateExceededError):
+            first.try_rpc(methods.STATUS_LEADER, request)  # a scan might have to wait
+        first.core.limit.change(-1.0, 1)
+        assert await plain.call(methods.STATUS_LEADER, request)
+
+
+async def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not() -> None:
+    first, second = _agent("s1"), _agent("c1", server=False)
+    async with _running(first, second):
+        server, plain = _server(first), second.core
+        assert isinstance(plain, ClientCore)
+        host, port = server.lan.local().address
+        await second.membership.join(f"{host}:{port}", False, "")
+        request = DCSpecificRequest(datacenter="dc1")
+        await second.rpc(methods.CATALOG_LIST_NODES, request)
+        server.routes.request_limits.change(Rates("enforcing", read=0.0))
+        assert first.try_rpc(methods.CATALOG_LIST_NODES, request) is None
+        with pytest.raises(RetryElsewhereError):
+            await first.rpc(methods.CATALOG_LIST_NODES, request)
+        with pytest.raises(ProconsulError, match=RETRY_ELSEWHERE):
             await second.rpc(methods.CATALOG_LIST_NODES, request)
-            server.routes.request_limits.change(Rates("enforcing", read=0.0))
-            assert first.try_rpc(methods.CATALOG_LIST_NODES, request) is None
-            with pytest.raises(RetryElsewhereError):
-                await first.rpc(methods.CATALOG_LIST_NODES, request)
-            with pytest.raises(ProconsulError, match=RETRY_ELSEWHERE):
-                await second.rpc(methods.CATALOG_LIST_NODES, request)
-            assert await server.call(methods.CATALOG_LIST_NODES, request)
-
-    _run(test)
+        assert await server.call(methods.CATALOG_LIST_NODES, request)
 
 
 def _meta(server: Server, node: str) -> object:
@@ -354,117 +322,100 @@ def _meta(server: Server, node: str) -> object:
     return row.meta if row is not None else None
 
 
-def test_clients_register_through_servers_and_send_their_coordinates() -> None:
-    async def test() -> None:
-        first, second = _agent("s1"), _agent("c1", server=False)
-        async with _running(first, second, services=(WEB,)):
-            server = _server(first)
-            host, port = first.core.lan.local().address
-            await second.membership.join(f"{host}:{port}", False, "")
-            await until(lambda: statuses(server, "c1").get("service:web") == c.CRITICAL)
-            await until(lambda: server.store.coordinates.of_node("c1").value)
-            assert second.try_rpc(methods.STATUS_PING, None) is None
-            with pytest.raises(DefinitionError, match="known to servers alone"):
-                await second.federation_status("")
-            report = await first.federation_status("")
-            assert report
-            await second.depart()
-            await second.stopped.wait()
-            await until(lambda: server.store.catalog.node("c1").value is None)
-
-    _run(test)
+async def test_clients_register_through_servers_and_send_their_coordinates() -> None:
+    first, second = _agent("s1"), _agent("c1", server=False)
+    async with _running(first, second, services=(WEB,)):
+        server = _server(first)
+        host, port = first.core.lan.local().address
+        await second.membership.join(f"{host}:{port}", False, "")
+        await until(lambda: statuses(server, "c1").get("service:web") == c.CRITICAL)
+        await until(lambda: server.store.coordinates.of_node("c1").value)
+        assert second.try_rpc(methods.STATUS_PING, None) is None
+        with pytest.raises(DefinitionError, match="known to servers alone"):
+            await second.federation_status("")
+        report = await first.federation_status("")
+        assert report
+        await second.depart()
+        await second.stopped.wait()
+        await until(lambda: server.store.catalog.node("c1").value is None)
 
 
-def test_a_leave_is_answered_when_it_is_done_and_asked_for_once() -> None:
-    async def test() -> None:
-        agent = _agent("c1", server=False)
-        calls = []
-        async with _running(agent):
-            done = asyncio.Event()
+async def test_a_leave_is_answered_when_it_is_done_and_asked_for_once() -> None:
+    agent = _agent("c1", server=False)
+    calls = []
+    async with _running(agent):
+        done = asyncio.Event()
 
-            async def slow() -> None:
-                calls.append(1)
-                await done.wait()
+        async def slow() -> None:
+            calls.append(1)
+            await done.wait()
 
-            agent.core.leave = slow  # type: ignore[method-assign]
-            asked = [asyncio.ensure_future(agent.leave("")) for _ in range(2)]
-            await until(lambda: calls)
-            assert not any(one.done() for one in asked)
-            assert not agent.stopped.is_set()
-            done.set()
-            await asyncio.gather(*asked)
-            await agent.stopped.wait()
-        assert calls == [1]
-
-    _run(test)
+        agent.core.leave = slow  # type: ignore[method-assign]
+        asked = [asyncio.ensure_future(agent.leave("")) for _ in range(2)]
+        await until(lambda: calls)
+        assert not any(one.done() for one in asked)
+        assert not agent.stopped.is_set()
+        done.set()
+        await asyncio.gather(*asked)
+        await agent.stopped.wait()
+    assert calls == [1]
 
 
-def test_a_leave_that_fails_still_ends_the_agent() -> None:
-    async def test() -> None:
-        agent = _agent("c1", server=False)
-        async with _running(agent):
+async def test_a_leave_that_fails_still_ends_the_agent() -> None:
+    agent = _agent("c1", server=False)
+    async with _running(agent):
 
-            async def broken() -> None:
-                raise SerfError("broken")
+        async def broken() -> None:
+            raise SerfError("broken")
 
-            agent.core.leave = broken  # type: ignore[method-assign]
-            await agent.leave("")
-            await agent.stopped.wait()
-
-    _run(test)
+        agent.core.leave = broken  # type: ignore[method-assign]
+        await agent.leave("")
+        await agent.stopped.wait()
 
 
-def test_a_new_leaders_event_makes_an_agent_compare_everything(
+async def test_a_new_leaders_event_makes_an_agent_compare_everything(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Soon, though not at once: all agents hear it at the same time."""
     monkeypatch.setattr("proconsul.agent.sync.anti_entropy.STAGGER_S", 0.05)
+    agent = _agent("s1")
+    agent.anti_entropy._cluster_size = lambda: 1  # its gossip pool is not started
+    compared: list[str] = []
+    agent.anti_entropy.trigger_full = lambda: compared.append("all")  # type: ignore[method-assign]
 
-    async def test() -> None:
-        agent = _agent("s1")
-        agent.anti_entropy._cluster_size = lambda: 1  # its gossip pool is not started
-        compared: list[str] = []
-        agent.anti_entropy.trigger_full = lambda: compared.append("all")  # type: ignore[method-assign]
+    def hear(name: str, *, wan: bool = False) -> None:
+        agent.core._member_event(wan, UserEvent(1, name, b"s1", False))
 
-        def hear(name: str, *, wan: bool = False) -> None:
-            agent.core._member_event(wan, UserEvent(1, name, b"s1", False))
-
-        hear("other")
-        hear(NEW_LEADER_EVENT, wan=True)
-        hear(NEW_LEADER_EVENT)
-        assert compared == []
-        await until(lambda: compared)
-        hear(NEW_LEADER_EVENT)
-        await until(lambda: len(compared) > 1)
-        assert compared == ["all"] * 2  # neither of the first two
-        await agent.aclose()
-
-    asyncio.run(test())
+    hear("other")
+    hear(NEW_LEADER_EVENT, wan=True)
+    hear(NEW_LEADER_EVENT)
+    assert compared == []
+    await until(lambda: compared)
+    hear(NEW_LEADER_EVENT)
+    await until(lambda: len(compared) > 1)
+    assert compared == ["all"] * 2  # neither of the first two
+    await agent.aclose()
 
 
-def test_what_the_catalog_has_otherwise_is_fixed_after_it(
+async def test_what_the_catalog_has_otherwise_is_fixed_after_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("proconsul.agent.sync.anti_entropy.STAGGER_S", 0.05)
-
-    async def test() -> None:
-        agent = _agent("s1")
-        async with _running(agent, services=(WEB,)):
-            core = _server(agent)
-            await until(lambda: "web" in _services(core))
-            stray = c.RegisterRequest(
-                datacenter="dc1",
-                node="s1",
-                address="127.0.0.1",
-                service=c.NodeService(id="stray", service="stray", port=1),
-            )
-            await core.call(methods.CATALOG_REGISTER, stray)
-            gone = c.DeregisterRequest(datacenter="dc1", node="s1", service_id="web")
-            await core.call(methods.CATALOG_DEREGISTER, gone)
-            await core.lan.user_event(NEW_LEADER_EVENT, b"s1")
-            await until(lambda: {"web", "stray"} & _services(core) == {"web"})
-
-    asyncio.run(test())
+    agent = _agent("s1")
+    async with _running(agent, services=(WEB,)):
+        core = _server(agent)
+        await until(lambda: "web" in _services(core))
+        stray = c.RegisterRequest(
+            datacenter="dc1",
+            node="s1",
+            address="127.0.0.1",
+            service=c.NodeService(id="stray", service="stray", port=1),
+        )
+        await core.call(methods.CATALOG_REGISTER, stray)
+        gone = c.DeregisterRequest(datacenter="dc1", node="s1", service_id="web")
+        await core.call(methods.CATALOG_DEREGISTER, gone)
+        await core.lan.user_event(NEW_LEADER_EVENT, b"s1")
+        await until(lambda: {"web", "stray"} & _services(core) == {"web"})
 
 
 def _services(server: Server) -> set[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 from pathlib import Path
@@ -12,16 +11,16 @@ import pytest
 from proconsul.agent.tokens import FILE, KIND_BY_URL, AgentTokenKind, AgentTokens, TokensError
 
 
-def test_the_agents_token_is_the_default_one_unless_it_has_its_own() -> None:
+async def test_the_agents_token_is_the_default_one_unless_it_has_its_own() -> None:
     tokens, heard = AgentTokens(), list[AgentTokenKind]()
     end = tokens.subscribe(heard.append)
     tokens.load({AgentTokenKind.DEFAULT: "d"}, {})
     assert (tokens.default, tokens.agent, tokens.replication) == ("d", "d", "")
-    assert asyncio.run(tokens.replace(AgentTokenKind.AGENT, "a"))
-    assert not asyncio.run(tokens.replace(AgentTokenKind.AGENT, "a"))
+    assert await tokens.replace(AgentTokenKind.AGENT, "a")
+    assert not await tokens.replace(AgentTokenKind.AGENT, "a")
     assert (tokens.default, tokens.agent) == ("d", "a")
     end()
-    asyncio.run(tokens.replace(AgentTokenKind.REPLICATION, "r"))
+    await tokens.replace(AgentTokenKind.REPLICATION, "r")
     assert heard == [AgentTokenKind.DEFAULT, AgentTokenKind.AGENT]
     assert KIND_BY_URL["acl_agent_token"] is KIND_BY_URL["agent"] is AgentTokenKind.AGENT
     assert (
@@ -29,20 +28,20 @@ def test_the_agents_token_is_the_default_one_unless_it_has_its_own() -> None:
     )
 
 
-def test_an_empty_master_token_opens_nothing() -> None:
+async def test_an_empty_master_token_opens_nothing() -> None:
     tokens = AgentTokens()
     assert not tokens.is_agent_master("")
-    asyncio.run(tokens.replace(AgentTokenKind.AGENT_MASTER, "m\udcff"))
+    await tokens.replace(AgentTokenKind.AGENT_MASTER, "m\udcff")
     assert tokens.is_agent_master("m\udcff")
     assert not tokens.is_agent_master("m")
 
 
-def test_only_what_came_at_run_time_is_kept(
+async def test_only_what_came_at_run_time_is_kept(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     tokens = AgentTokens(tmp_path)
     tokens.load({AgentTokenKind.DEFAULT: "configured", AgentTokenKind.AGENT: "old"}, tokens.read())
-    asyncio.run(tokens.replace(AgentTokenKind.AGENT, "new"))
+    await tokens.replace(AgentTokenKind.AGENT, "new")
     file = tmp_path / FILE
     assert json.loads(file.read_text()) == {"agent": "new"}
     assert file.stat().st_mode & 0o777 == 0o600
@@ -61,8 +60,8 @@ def test_a_damaged_file_keeps_no_agent_from_starting(tmp_path: Path, content: by
     assert AgentTokens(tmp_path).read() == {}
 
 
-def test_a_token_that_cannot_be_kept_is_not_used(tmp_path: Path) -> None:
+async def test_a_token_that_cannot_be_kept_is_not_used(tmp_path: Path) -> None:
     tokens = AgentTokens(tmp_path / "none")
     with pytest.raises(TokensError, match="Failed to persist tokens"):
-        asyncio.run(tokens.replace(AgentTokenKind.AGENT, "a"))
+        await tokens.replace(AgentTokenKind.AGENT, "a")
     assert tokens.agent == ""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from pathlib import Path
@@ -16,7 +15,7 @@ from proconsul.testing.certs import TestAuthority
 HOUR_S = 3600.0
 
 
-def test_from_a_renewal_to_the_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_from_a_renewal_to_the_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     authority = TestAuthority(tmp_path)  # whose certificates live 48 hours, 24 of them from now on
     pems = [Path(authority.issue(n, [n]).certificate).read_text() for n in ("first", "second")]
@@ -25,25 +24,25 @@ def test_from_a_renewal_to_the_end(tmp_path: Path, caplog: pytest.LogCaptureFixt
     watch = CertificateWatch(metrics, lambda: moment[0])
     watch.uses.append(Use("agent TLS", AGENT_METRIC, "renew it", lambda: shown[0]))
 
-    def said(at: float) -> list[str]:
+    async def said(at: float) -> list[str]:
         moment[0] = at
         caplog.clear()
-        asyncio.run(watch.look())
+        await watch.look()
         return [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
 
-    (line,) = said(now)
+    (line,) = await said(now)
     assert line.startswith("INFO certificate in use: use=agent TLS subject=CN=first valid_until=20")
     assert f"{AGENT_METRIC.replace('.', '_')} 86" in metrics.prometheus()  # 24 hours in seconds
-    assert said(now + HOUR_S) == []
-    (line,) = said(now + 10 * HOUR_S)  # less than 40 % of its life is left
+    assert await said(now + HOUR_S) == []
+    (line,) = await said(now + 10 * HOUR_S)  # less than 40 % of its life is left
     assert line.startswith("WARNING certificate ends soon: use=agent TLS subject=CN=first")
     assert line.endswith("renew it")
-    assert said(now + 11 * HOUR_S) == [], "once a day"
+    assert await said(now + 11 * HOUR_S) == [], "once a day"
     assert watch.report()[0]["EndsSoon"]
-    (line,) = said(now + 35 * HOUR_S)
+    (line,) = await said(now + 35 * HOUR_S)
     assert line.startswith("ERROR certificate has expired")
 
     shown[0] = pems[1]
-    (line,) = said(now)
+    (line,) = await said(now)
     assert "subject=CN=second" in line
     assert not watch.report()[0]["EndsSoon"]

@@ -17,88 +17,68 @@ from proconsul.telemetry.metrics import Metrics
 from tests.support.server_support import LOOPBACK, client, running, server_config
 
 
-def test_a_call_waits_until_a_server_is_found() -> None:
-    async def main() -> None:
-        server = Server(server_config("s1"), Metrics())
-        asking = client("c1", rpc_hold_s=10.0)
-        try:
-            await server.start()
-            await asking.start()
-            early = asyncio.ensure_future(
-                asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
-            )
-            await asyncio.sleep(0)
-            assert not early.done()
-            await asking.lan.join([f"{LOOPBACK}:{server.lan.local().address[1]}"])
-            response = await early
-            assert response.index
-        finally:
-            await asking.aclose()
-            await server.aclose()
-
-    asyncio.run(main())
+async def test_a_call_waits_until_a_server_is_found() -> None:
+    server = Server(server_config("s1"), Metrics())
+    asking = client("c1", rpc_hold_s=10.0)
+    try:
+        await server.start()
+        await asking.start()
+        early = asyncio.ensure_future(
+            asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
+        )
+        await asyncio.sleep(0)
+        assert not early.done()
+        await asking.lan.join([f"{LOOPBACK}:{server.lan.local().address[1]}"])
+        response = await early
+        assert response.index
+    finally:
+        await asking.aclose()
+        await server.aclose()
 
 
-def test_without_a_server_the_call_ends_in_consuls_words() -> None:
+async def test_without_a_server_the_call_ends_in_consuls_words() -> None:
     """It counts once, and as a failure (Consul #19721)."""
-
-    async def main() -> None:
-        asking = client("c1", rpc_hold_s=0.1)
-        try:
-            await asking.start()
-            with pytest.raises(errors.NoServersError, match=r"^No known Consul servers$"):
-                await asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
-            count = asking.metrics.counter
-            assert count("consul.client.rpc") == count("consul.client.rpc.failed") == 1
-        finally:
-            await asking.aclose()
-
-    asyncio.run(main())
+    asking = client("c1", rpc_hold_s=0.1)
+    try:
+        await asking.start()
+        with pytest.raises(errors.NoServersError, match=r"^No known Consul servers$"):
+            await asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
+        count = asking.metrics.counter
+        assert count("consul.client.rpc") == count("consul.client.rpc.failed") == 1
+    finally:
+        await asking.aclose()
 
 
-def test_a_query_does_not_block_again_after_a_broken_connection(
+async def test_a_query_does_not_block_again_after_a_broken_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def break_once(*_: Any) -> bytes:
         monkeypatch.undo()
         raise TransportError("EOF", safe_to_retry=False)
 
-    async def main() -> None:
-        asking = client("c1", rpc_hold_s=10.0)
-        async with running(Server(server_config("s1"), Metrics()), asking), asyncio.timeout(60):
-            first = await asking.call(
-                methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1")
-            )
-            monkeypatch.setattr(asking.pool, "rpc", break_once)
-            request = DCSpecificRequest(datacenter="dc1", min_query_index=first.index)
-            assert (await asking.call(methods.PREPARED_QUERY_LIST, request)).index == first.index
-
-    asyncio.run(main())
+    asking = client("c1", rpc_hold_s=10.0)
+    async with running(Server(server_config("s1"), Metrics()), asking), asyncio.timeout(60):
+        first = await asking.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
+        monkeypatch.setattr(asking.pool, "rpc", break_once)
+        request = DCSpecificRequest(datacenter="dc1", min_query_index=first.index)
+        assert (await asking.call(methods.PREPARED_QUERY_LIST, request)).index == first.index
 
 
-def test_a_client_advertises_its_reconnect_timeout() -> None:
+async def test_a_client_advertises_its_reconnect_timeout() -> None:
     """Consul #8781"""
-
-    async def main() -> None:
-        agent = client("c1", advertised_reconnect_s=900.0)
-        try:
-            await agent.start()
-            assert agent.lan.local().tags["rc_tm"] == "15m0s"
-        finally:
-            await agent.aclose()
-
-    asyncio.run(main())
+    agent = client("c1", advertised_reconnect_s=900.0)
+    try:
+        await agent.start()
+        assert agent.lan.local().tags["rc_tm"] == "15m0s"
+    finally:
+        await agent.aclose()
 
 
-def test_a_call_has_the_configured_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_call_has_the_configured_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Consul #14965"""
-
-    async def main() -> None:
-        agent = client("c1", rpc_hold_s=10.0, rpc_timeout_s=1000.0)
-        async with running(Server(server_config("s1"), Metrics()), agent):
-            monkeypatch.setattr(agent.pool, "rpc", rpc := Mock(wraps=agent.pool.rpc))
-            began = asyncio.get_running_loop().time()
-            await agent.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
-            assert max(call.args[3] for call in rpc.call_args_list) >= began + 1000
-
-    asyncio.run(main())
+    agent = client("c1", rpc_hold_s=10.0, rpc_timeout_s=1000.0)
+    async with running(Server(server_config("s1"), Metrics()), agent):
+        monkeypatch.setattr(agent.pool, "rpc", rpc := Mock(wraps=agent.pool.rpc))
+        began = asyncio.get_running_loop().time()
+        await agent.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
+        assert max(call.args[3] for call in rpc.call_args_list) >= began + 1000

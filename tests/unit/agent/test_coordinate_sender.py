@@ -30,12 +30,11 @@ ENOUGH = 5
         (TimeoutError(), "ERROR Coordinate update error: error=deadline exceeded"),
     ],
 )
-def test_failures_are_reported_once(
+async def test_failures_are_reported_once(
     failure: Exception, line: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     asked = 0
-
-    async def main() -> None:
+    with caplog.at_level(logging.DEBUG):
         done = asyncio.Event()
 
         async def call(method: Method, request: Any) -> None:
@@ -58,9 +57,6 @@ def test_failures_are_reported_once(
         async with asyncio.timeout(10):
             await done.wait()
         running.cancel()
-
-    with caplog.at_level(logging.DEBUG):
-        asyncio.run(main())
     assert [
         f"{r.levelname} {r.getMessage()}" for r in caplog.records if r.name.startswith("proconsul")
     ] == [line]

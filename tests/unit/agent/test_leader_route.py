@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Any, cast
 
 import pytest
@@ -16,7 +16,8 @@ from proconsul.domain.base import encode
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.errors import DeadlineError
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing import virtual_time
+
+pytestmark = pytest.mark.virtual_time
 
 
 class Servers:
@@ -50,36 +51,28 @@ class Servers:
         return server.name if server else ""
 
 
-def run(scenario: Callable[[Servers], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with TaskScope("client") as scope:
-            servers = Servers()
-            _ = scope.spawn("route", servers.route.run())
-            await scenario(servers)
-
-    virtual_time.run(main())
+@pytest.fixture
+async def servers() -> AsyncIterator[Servers]:
+    async with TaskScope("client") as scope:
+        servers = Servers()
+        _ = scope.spawn("route", servers.route.run())
+        yield servers
 
 
-def test_only_a_busy_client_looks_for_the_leader() -> None:
-    async def scenario(servers: Servers) -> None:
-        assert await servers.route_after(100) == "a"
-        await asyncio.sleep(30)
-        servers.asked = 0
-        assert (await servers.route_after(20), servers.asked) == ("", 0)
-
-    run(scenario)
+async def test_only_a_busy_client_looks_for_the_leader(servers: Servers) -> None:
+    assert await servers.route_after(100) == "a"
+    await asyncio.sleep(30)
+    servers.asked = 0
+    assert (await servers.route_after(20), servers.asked) == ("", 0)
 
 
 @pytest.mark.parametrize(
     ("leader", "silent", "route", "aborted"),
     [("b", "", "b", []), ("b", "a", "b", ["a"]), ("b", "b", "", []), ("consul", "a", "", ["a"])],
 )
-def test_after_an_election_only_calls_to_a_silent_former_leader_are_given_up(
-    leader: str, silent: str, route: str, aborted: list[str]
+async def test_after_an_election_only_calls_to_a_silent_former_leader_are_given_up(
+    servers: Servers, leader: str, silent: str, route: str, aborted: list[str]
 ) -> None:
-    async def scenario(servers: Servers) -> None:
-        await servers.route_after(100)
-        servers.leader, servers.silent = leader, silent
-        assert (await servers.route_after(100), servers.aborted) == (route, aborted)
-
-    run(scenario)
+    await servers.route_after(100)
+    servers.leader, servers.silent = leader, silent
+    assert (await servers.route_after(100), servers.aborted) == (route, aborted)

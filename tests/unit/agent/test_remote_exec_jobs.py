@@ -46,14 +46,10 @@ class Store:
         return True
 
 
-def run(spec: dict[str, Any] | None, **settings: str) -> Store:
+async def run(spec: dict[str, Any] | None, **settings: str) -> Store:
     store = Store(spec, **settings)
-
-    async def bounded() -> None:
-        async with asyncio.timeout(10):
-            await RemoteExec(Identity("n1", "", "dc1", "dc1"), store, tokens(agent="t")).run(EVENT)
-
-    asyncio.run(bounded())
+    async with asyncio.timeout(10):
+        await RemoteExec(Identity("n1", "", "dc1", "dc1"), store, tokens(agent="t")).run(EVENT)
     return store
 
 
@@ -65,14 +61,14 @@ def run(spec: dict[str, Any] | None, **settings: str) -> Store:
         {"Script": base64.b64encode(b"#!/bin/sh\necho one\necho two >&2\nexit 3\n").decode()},
     ],
 )
-def test_a_job_is_acknowledged_run_and_told(spec: dict[str, Any]) -> None:
-    store = run({**spec, "Wait": 2_000_000_000})
+async def test_a_job_is_acknowledged_run_and_told(spec: dict[str, Any]) -> None:
+    store = await run({**spec, "Wait": 2_000_000_000})
     assert store.asked == [True, False], "any server first, then the leader"
     assert store.keys == {"ack": b"", "out/00000": b"one\ntwo\n", "exit": b"3"}
 
 
-def test_much_output_comes_in_chunks_and_silence_is_a_heartbeat() -> None:
-    store = run(
+async def test_much_output_comes_in_chunks_and_silence_is_a_heartbeat() -> None:
+    store = await run(
         {"Command": f"head -c {OUTPUT_BYTES + 1} /dev/zero; sleep 1.2; echo x", "Wait": 100_000_000}
     )
     chunks = [store.keys[key] for key in sorted(store.keys) if key.startswith("out/")]
@@ -83,21 +79,21 @@ def test_much_output_comes_in_chunks_and_silence_is_a_heartbeat() -> None:
     assert store.keys["exit"] == b"0"
 
 
-def test_what_cannot_be_run_is_told_as_255() -> None:
-    assert run({"Args": ["/no/such/program"]}).keys == {"ack": b"", "exit": b"255"}
+async def test_what_cannot_be_run_is_told_as_255() -> None:
+    assert (await run({"Args": ["/no/such/program"]})).keys == {"ack": b"", "exit": b"255"}
 
 
 @pytest.mark.parametrize("spec", [None, {"Wait": "x"}])
-def test_no_job_no_acknowledgement(spec: dict[str, Any] | None) -> None:
-    assert run(spec).keys == {}
+async def test_no_job_no_acknowledgement(spec: dict[str, Any] | None) -> None:
+    assert (await run(spec)).keys == {}
 
 
-def test_a_session_that_is_gone_ends_the_command() -> None:
-    assert run({"Command": "sleep 60", "Wait": 100_000_000}, refuses="/out/").keys == {
+async def test_a_session_that_is_gone_ends_the_command() -> None:
+    assert (await run({"Command": "sleep 60", "Wait": 100_000_000}, refuses="/out/")).keys == {
         "ack": b"", "exit": b"255",
     }  # fmt: skip
 
 
-def test_heartbeats_are_bounded() -> None:
-    keys = run({"Command": "sleep 0.45", "Wait": 1}).keys
+async def test_heartbeats_are_bounded() -> None:
+    keys = (await run({"Command": "sleep 0.45", "Wait": 1})).keys
     assert 1 <= sum(key.startswith("out/") for key in keys) <= 5

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from typing import NamedTuple
 
@@ -70,32 +69,25 @@ def test_the_index_is_the_ids_halves_xored() -> None:
         ({"node_filter": "("}, False),
     ],
 )
-def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
+async def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
     services = [Service("db"), Service("web", ["v1", "x"])]
     events = UserEvents("n1", lambda: services, None)
     changed = events.changed()
-
-    async def hear() -> None:
-        events.receive(said(event(**filters)))
-        await until(lambda: not events._waiting)
-
-    asyncio.run(hear())
+    events.receive(said(event(**filters)))
+    await until(lambda: not events._waiting)
     assert bool(events.recent()) is changed.is_set() is meant
 
 
-def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
-    async def test() -> None:
-        running_scheduler().clock = itertools.count().__next__  # each step uses up its slice
-        events = UserEvents("n1", list, None)
-        for ltime in range(20):
-            events.receive(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
-        await until(lambda: len(events.recent()) == 20)
-        assert [heard.ltime for heard in events.recent()] == list(range(20))
-        for _ in range(2 * WAITING_MAX):
-            events.receive(said(event(node_filter="n")))
-        assert len(events._waiting) == WAITING_MAX
-
-    asyncio.run(test())
+async def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
+    running_scheduler().clock = itertools.count().__next__  # each step uses up its slice
+    events = UserEvents("n1", list, None)
+    for ltime in range(20):
+        events.receive(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
+    await until(lambda: len(events.recent()) == 20)
+    assert [heard.ltime for heard in events.recent()] == list(range(20))
+    for _ in range(2 * WAITING_MAX):
+        events.receive(said(event(node_filter="n")))
+    assert len(events._waiting) == WAITING_MAX
 
 
 def test_only_users_events_are_kept_and_only_the_last() -> None:

@@ -11,7 +11,7 @@ from proconsul.app import auto_reload
 from proconsul.config.load import load_config
 
 
-def test_a_changed_file_is_reloaded_once_it_is_whole(
+async def test_a_changed_file_is_reloaded_once_it_is_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings, certificate = tmp_path / "conf", tmp_path / "ca.pem"
@@ -44,5 +44,5 @@ def test_a_changed_file_is_reloaded_once_it_is_whole(
 
     monkeypatch.setattr(auto_reload.asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(auto_reload.reload_when_changed(lambda: config, reload))
+        await auto_reload.reload_when_changed(lambda: config, reload)
     assert reloads == [4, 8]

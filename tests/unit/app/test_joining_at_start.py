@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -19,25 +18,24 @@ from proconsul.util.address import host_port
 from tests.support.server_support import LOOPBACK, server_config
 
 
-def test_an_agent_has_joined_although_the_servers_in_its_file_are_gone(tmp_path: Path) -> None:
-    async def test() -> None:
-        flags = ["-dev", f"-retry-join={LOOPBACK}:{free_port()}", "-retry-interval=50ms"]
-        own, other = cores = [
-            ServerCore(server_config(name, tmp_path / name), Metrics(), CallLimit(Metrics()))
-            for name in "ab"
-        ]
-        try:
-            for core in cores:
-                await core.start()
-            async with TaskScope("test") as scope:
-                joining = Joining(load_config(flags).config, scope, pytest.fail)
-                joining.start(own)
-                await until(lambda: joining.has_tried)
-                assert not joining.joined.is_set()
-                await other.lan.join([host_port(own.lan.local().address)])
-                await until(joining.joined.is_set)
-        finally:
-            for core in cores:
-                await core.aclose()
-
-    asyncio.run(test())
+async def test_an_agent_has_joined_although_the_servers_in_its_file_are_gone(
+    tmp_path: Path,
+) -> None:
+    flags = ["-dev", f"-retry-join={LOOPBACK}:{free_port()}", "-retry-interval=50ms"]
+    own, other = cores = [
+        ServerCore(server_config(name, tmp_path / name), Metrics(), CallLimit(Metrics()))
+        for name in "ab"
+    ]
+    try:
+        for core in cores:
+            await core.start()
+        async with TaskScope("test") as scope:
+            joining = Joining(load_config(flags).config, scope, pytest.fail)
+            joining.start(own)
+            await until(lambda: joining.has_tried)
+            assert not joining.joined.is_set()
+            await other.lan.join([host_port(own.lan.local().address)])
+            await until(joining.joined.is_set)
+    finally:
+        for core in cores:
+            await core.aclose()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -13,17 +12,13 @@ from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
 
 
-def test_a_server_that_was_down_too_long_starts_only_for_a_recovery(tmp_path: Path) -> None:
+async def test_a_server_that_was_down_too_long_starts_only_for_a_recovery(tmp_path: Path) -> None:
     """Consul #17171."""
     record = tmp_path / "raft/last-seen"
-
-    async def run() -> None:
-        async with TaskScope("test") as scope:
-            _ = scope.spawn("record", record_forever(tmp_path))
-            await until(record.exists)
-
     refuse_stale_data(tmp_path, 3600)
-    asyncio.run(run())
+    async with TaskScope("test") as scope:
+        _ = scope.spawn("record", record_forever(tmp_path))
+        await until(record.exists)
     refuse_stale_data(tmp_path, 3600)
     record.write_text(str(int(record.read_text()) - 3601))
     with pytest.raises(ConfigError, match=r"server_rejoin_age_max \(1h0m0s\).*last-seen"):

@@ -32,7 +32,7 @@ def test_gauges_have_the_host_name_even_if_nothing_collects_them() -> None:
     assert not telemetry.metric_names(Telemetry(disable_hostname=True)).host
 
 
-def _received(setting: str, **more: object) -> list[str]:
+async def _received(setting: str, **more: object) -> list[str]:
     """The lines that a receiver of this kind gets."""
     stream = setting == "statsite_address"
 
@@ -56,13 +56,13 @@ def _received(setting: str, **more: object) -> list[str]:
                 with connection:
                     return await loop.sock_recv(connection, 2000)
 
-    return asyncio.run(run()).decode().splitlines()
+    return (await run()).decode().splitlines()
 
 
 @pytest.mark.parametrize("setting", ["statsd_address", "statsite_address"])
-def test_statsd_and_statsite_get_labels_in_names(setting: str) -> None:
+async def test_statsd_and_statsite_get_labels_in_names(setting: str) -> None:
     host = socket.gethostname()
-    assert _received(setting) == [
+    assert await _received(setting) == [
         f"consul.{host}.peers:3.000000|g",
         "consul.rpc.request:3.000000|c",
         "consul.api.GET.a_b:1.000000|c",
@@ -70,22 +70,22 @@ def test_statsd_and_statsite_get_labels_in_names(setting: str) -> None:
     ]
 
 
-def test_dogstatsd_gets_tags_and_no_host() -> None:
-    lines = _received("dogstatsd_addr", dogstatsd_tags=("env:x",))
+async def test_dogstatsd_gets_tags_and_no_host() -> None:
+    lines = await _received("dogstatsd_addr", dogstatsd_tags=("env:x",))
     assert lines[0] == "consul.peers:3.000000|g|#env:x"
     assert lines[2] == "consul.api:1.000000|c|#env:x,method:GET,path:a:b"
 
 
-def test_the_prefix_and_its_filter_hold() -> None:
-    lines = _received(
+async def test_the_prefix_and_its_filter_hold() -> None:
+    lines = await _received(
         "statsd_address", metrics_prefix="mine", disable_hostname=True, filter_default=False,
         allowed_prefixes=("mine.rpc", "mine.api"), blocked_prefixes=("mine.api.x", "mine"),
     )  # fmt: skip
     assert [line.partition(":")[0] for line in lines] == ["mine.rpc.request", "mine.api.GET.a_b"]
 
 
-def test_a_receiver_that_is_missing_does_no_harm(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_receiver_that_is_missing_does_no_harm(caplog: pytest.LogCaptureFixture) -> None:
     config = Telemetry(statsite_address="127.0.0.1:1")
     (push,) = telemetry.pushes(config, _counted()).values()
-    asyncio.run(push.push())
+    await push.push()
     assert "cannot send metrics: address=127.0.0.1:1" in caplog.text

@@ -93,27 +93,23 @@ class Agent:
         return IndexedDirEntries(entries=[entry], index=index, known_leader=True)
 
 
-def test_the_agent_is_asked_within_the_process(tmp_path: Path) -> None:
+async def test_the_agent_is_asked_within_the_process(tmp_path: Path) -> None:
     told = tmp_path / "told"
     script = f"cat >> {told}; echo $CONSUL_INDEX >> {told}"
     api = build_api(Agent(), HttpApiConfig("dc1", "n1"))  # type: ignore[arg-type]
-
-    async def watch() -> None:
-        async with TaskScope("test") as scope:
-            watches = Watches(api, scope)
-            watches.run([parsed(args=["sh", "-c", script], token="t")])
-            async with asyncio.timeout(20):
-                while not (told.exists() and told.read_text().endswith("2\n")):  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)
-            watches.run([])
-
-    asyncio.run(watch())
+    async with TaskScope("test") as scope:
+        watches = Watches(api, scope)
+        watches.run([parsed(args=["sh", "-c", script], token="t")])
+        async with asyncio.timeout(20):
+            while not (told.exists() and told.read_text().endswith("2\n")):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        watches.run([])
     lines = told.read_text().splitlines()
     values = [base64.b64decode(json.loads(line)["Value"]) for line in lines[::2]]
     assert (values, lines[1::2]) == ([b"one", b"two"], ["1", "2"])
 
 
-def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) -> None:
+async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) -> None:
     told, other = tmp_path / "told", tmp_path / "other"
     api = build_api(Agent(), HttpApiConfig("dc1", "n1"))  # type: ignore[arg-type]
 
@@ -128,35 +124,28 @@ def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) -> Non
             while not has_all(file):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 
-    async def watch() -> None:
-        async with TaskScope("test") as scope:
-            watches = Watches(api, scope)
-            watches.run([plan(told)])
-            await written(told)
-            watches.run([plan(told), plan(other)])  # as parsed anew at a reload
-            await written(other)
-            assert len(scope) == 2
-
-    asyncio.run(watch())
+    async with TaskScope("test") as scope:
+        watches = Watches(api, scope)
+        watches.run([plan(told)])
+        await written(told)
+        watches.run([plan(told), plan(other)])  # as parsed anew at a reload
+        await written(other)
+        assert len(scope) == 2
     assert told.read_text() == "1\n2\n"
 
 
 @pytest.mark.parametrize("url", ["http://[::1:1/", "http://127.0.0.1:99999/", "nonsense"])
-def test_a_url_that_is_none_does_not_end_the_watch(
+async def test_a_url_that_is_none_does_not_end_the_watch(
     url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     api = build_api(Agent(), HttpApiConfig("dc1", "n1"))  # type: ignore[arg-type]
     plan = parsed(handler_type="http", http_handler_config={"path": url}, token="t")
-
-    async def watch() -> None:
-        async with TaskScope("test") as scope:
-            Watches(api, scope).run([plan])
-            async with asyncio.timeout(20):
-                while len(caplog.records) < 2:  # noqa: ASYNC110 - one for each change
-                    await asyncio.sleep(0.01)
-            assert scope.restarts.total() == 0
-
-    asyncio.run(watch())
+    async with TaskScope("test") as scope:
+        Watches(api, scope).run([plan])
+        async with asyncio.timeout(20):
+            while len(caplog.records) < 2:  # noqa: ASYNC110 - one for each change
+                await asyncio.sleep(0.01)
+        assert scope.restarts.total() == 0
     assert all("Failed to invoke http watch handler" in text for text in caplog.messages)
 
 

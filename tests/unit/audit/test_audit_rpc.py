@@ -35,7 +35,13 @@ from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError
 from tests.support.audit_support import find_events, read_events
-from tests.support.enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
+from tests.support.enrolment_support import (
+    GOSSIP_KEY,
+    ROOT,
+    Cluster,
+    applicant,
+    started_primary,
+)
 from tests.support.grpc_support import StatusError, connected
 
 WRITES = [method for method in methods.METHODS.values() if not method.is_routine]
@@ -45,6 +51,8 @@ SECRET = re.compile(
     r"|KeyringRequest\.key|PreparedQuery\.id|ACL\.id|\w+Request\.(?:acl|query_id\w*))\b"
 )
 """The canaries of fields that hold secrets or values."""
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
 def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
@@ -110,7 +118,6 @@ def test_every_listed_field_exists_and_holds_no_secret() -> None:
         assert not SECRET.findall(json.dumps(Redactor("", lambda _: False, 9).redact(message)))
 
 
-@with_primary
 async def test_every_write_and_every_denial_is_recorded_without_secrets(cluster: Cluster) -> None:
     expected, port = [], 0
     async with audited(cluster.first) as path:
@@ -137,7 +144,6 @@ async def test_every_write_and_every_denial_is_recorded_without_secrets(cluster:
     assert ROOT not in path.read_text()
 
 
-@with_primary
 async def test_joins_and_writes_of_another_datacenter_are_recorded(cluster: Cluster) -> None:
     async with audited(cluster.first) as path:
         await cluster.add_gateway()
@@ -159,7 +165,6 @@ async def test_joins_and_writes_of_another_datacenter_are_recorded(cluster: Clus
         assert secret not in path.read_text()
 
 
-@with_primary
 async def test_a_sender_cannot_hide_a_write(cluster: Cluster) -> None:
     server = cluster.first
 
@@ -196,7 +201,6 @@ async def test_a_sender_cannot_hide_a_write(cluster: Cluster) -> None:
     assert padded["object"]["ops"][-1] == {"kv": {"op": "set", "key": "last"}}
 
 
-@with_primary
 async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster: Cluster) -> None:
     address, name = "192.168.100.200:1", "client.dc1.consul"
     peer = PeerInfo(("192.168.100.200", 1), dns_names=(name,))
@@ -209,7 +213,6 @@ async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster:
     assert len(find_events(path, "denied", request=origin)) == 2
 
 
-@with_primary
 async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster: Cluster) -> None:
     server, write = cluster.first, KVSRequest(op="set", dir_ent=DirEntry(key="a"))
     # The error quotes this name, which makes the outcome `unknown`.
@@ -231,7 +234,6 @@ async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster:
     assert len(recorded) + sum(row["object"]["events"] for row in counted) == 150
 
 
-@with_primary
 async def test_a_denied_subscription_is_recorded(cluster: Cluster) -> None:
     server = cluster.first
     async with (

@@ -15,7 +15,6 @@ from proconsul.cluster.discovery.cloud import base
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import Discover, default_providers
 from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
-from tests.support.federation_support import run
 
 SECRET = "s3cr3t+/="
 HELD_S = 15.0
@@ -109,7 +108,8 @@ def test_an_api_that_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
         given_up.set()
 
 
-def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(base, "REQUEST_S_MAX", 2 * HELD_S)
     loop_has_ended = threading.Event()
     waited_for: list[str] = []
@@ -122,18 +122,14 @@ def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.MonkeyP
     with Api(answer).serving() as url:
         entry = f"provider=linode tag_name=gw api_token=t0k3n endpoint={url}"
         discovering = Discover(default_providers())
+        import asyncio
 
-        async def main() -> None:
-            import asyncio
-
-            for _ in range(base.CALLS_MAX):
-                with pytest.raises(TimeoutError):
-                    async with asyncio.timeout(0.02):
-                        await discovering.addrs(entry)
-            with pytest.raises(DiscoveryError, match="8 earlier calls have not been answered"):
-                await discovering.addrs(entry)
-
-        run(main)
+        for _ in range(base.CALLS_MAX):
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.02):
+                    await discovering.addrs(entry)
+        with pytest.raises(DiscoveryError, match="8 earlier calls have not been answered"):
+            await discovering.addrs(entry)
         loop_has_ended.set()
         assert not waited_for, "the end of the loop waits for no thread"
 

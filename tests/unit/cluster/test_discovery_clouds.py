@@ -14,7 +14,6 @@ from proconsul.cluster.discovery.cloud.aws import aws
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import Discover, JoinResolver
 from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
-from tests.support.federation_support import run
 
 # -- EC2 -----------------------------------------------------------------------------------------
 
@@ -76,17 +75,15 @@ def test_ec2_instances_of_all_pages(kind: str, found: list[str]) -> None:
     assert "s3cr3t" not in str(api.headers)
 
 
-def test_ec2_addresses_as_primary_gateways() -> None:
-    async def main() -> None:
+@pytest.mark.deadline(60)
+async def test_ec2_addresses_as_primary_gateways() -> None:
+    with Api(ec2).serving() as url:
         resolver = JoinResolver(Discover([aws(url)]))
         assert await resolver.gateway_addresses([_AWS]) == [
             ("10.0.0.1", 8443),
             ("10.0.0.2", 8443),
             ("10.0.0.3", 8443),
         ]
-
-    with Api(ec2).serving() as url:
-        run(main)
 
 
 def test_ec2_keys_and_region_of_the_instances_role(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import dnslib
 import pytest
-import uvloop
 
 from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
 from proconsul.cluster.discovery.provider import DiscoveryError
@@ -24,7 +23,11 @@ from proconsul.cluster.discovery.resolver import (
 from proconsul.net import dns_resolver
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.net.dns_resolver import StubResolver
-from tests.support.federation_support import closed_port, run
+from tests.support.event_loops import on_both_loops
+from tests.support.federation_support import closed_port
+
+pytestmark = pytest.mark.deadline(60)
+
 
 Address = tuple[str, int]
 ZONE = """
@@ -115,39 +118,30 @@ async def ask(at: str, **args: str) -> list[str]:
     return await DnsProvider().addrs({"provider": "dns", "resolver": at, **args})
 
 
-@pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_records_of_each_kind(run_loop: Callable[..., None]) -> None:
-    async def main() -> None:
-        async with NameServer().listening() as at:
-            assert sorted(await ask(at, host="gw.example.")) == ["192.0.2.11", "192.0.2.12"]
-            assert await ask(at, host="gw.example.", type="aaaa", port="9") == ["[2001:db8::1]:9"]
-            found = await ask(at, host="alias.example.", port="8443")
-            assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443"]
-            found = await ask(at, host="_mesh._tcp.example.", type="SRV")
-            assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443", "[2001:db8::1]:8443"]
-
-    run_loop(main())
+@on_both_loops
+async def test_records_of_each_kind() -> None:
+    async with NameServer().listening() as at:
+        assert sorted(await ask(at, host="gw.example.")) == ["192.0.2.11", "192.0.2.12"]
+        assert await ask(at, host="gw.example.", type="aaaa", port="9") == ["[2001:db8::1]:9"]
+        found = await ask(at, host="alias.example.", port="8443")
+        assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443"]
+        found = await ask(at, host="_mesh._tcp.example.", type="SRV")
+        assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443", "[2001:db8::1]:8443"]
 
 
-def test_truncated_answers_are_asked_for_again_over_tcp() -> None:
-    async def main() -> None:
-        server = NameServer()
-        server.truncate = True
-        async with server.listening() as at:
-            assert len(await ask(at, host="gw.example.")) == 2
-            assert server.over_tcp == 1
-
-    run(main)
+async def test_truncated_answers_are_asked_for_again_over_tcp() -> None:
+    server = NameServer()
+    server.truncate = True
+    async with server.listening() as at:
+        assert len(await ask(at, host="gw.example.")) == 2
+        assert server.over_tcp == 1
 
 
-def test_forged_and_malformed_datagrams_are_dropped() -> None:
-    async def main() -> None:
-        server = NameServer()
-        server.forge = True
-        async with server.listening() as at:
-            assert len(await ask(at, host="gw.example.")) == 2
-
-    run(main)
+async def test_forged_and_malformed_datagrams_are_dropped() -> None:
+    server = NameServer()
+    server.forge = True
+    async with server.listening() as at:
+        assert len(await ask(at, host="gw.example.")) == 2
 
 
 @pytest.mark.parametrize(
@@ -164,69 +158,58 @@ def test_forged_and_malformed_datagrams_are_dropped() -> None:
         ({"host": "x" * 64 + "."}, "63 octets"),
     ],
 )
-def test_errors(args: Mapping[str, str], text: str) -> None:
-    async def main() -> None:
-        async with NameServer().listening() as at:
-            with pytest.raises(DiscoveryError, match=text):
-                await ask(**{"at": at, **args}) if "resolver" not in args else await ask(
-                    args["resolver"], host="x."
-                )
-
-    run(main)
+async def test_errors(args: Mapping[str, str], text: str) -> None:
+    async with NameServer().listening() as at:
+        with pytest.raises(DiscoveryError, match=text):
+            await ask(**{"at": at, **args}) if "resolver" not in args else await ask(
+                args["resolver"], host="x."
+            )
 
 
-def test_another_server_is_asked_when_one_fails() -> None:
-    async def main() -> None:
-        broken, silent, good = NameServer(), NameServer(), NameServer()
-        broken.rcode = 2
-        silent.silent = True
-        async with broken.listening() as a, silent.listening() as b, good.listening() as c:
-            servers = [split_host_port(s, 53) for s in (a, b, c)]
-            found = await StubResolver(servers, 0.1).addresses("gw.example.")
-            assert len(found) == 2
-            with pytest.raises(DnsError, match="SERVFAIL"):
-                await StubResolver(servers[:1], 0.1).addresses("gw.example.")
-            with pytest.raises(DnsError, match="timeout"):
-                await StubResolver(servers[1:2], 0.1).addresses("gw.example.")
-        with pytest.raises(DnsError, match=r"refused|timeout"):
-            await StubResolver([closed_port()], 0.1).addresses("gw.example.")
-
-    run(main)
+async def test_another_server_is_asked_when_one_fails() -> None:
+    broken, silent, good = NameServer(), NameServer(), NameServer()
+    broken.rcode = 2
+    silent.silent = True
+    async with broken.listening() as a, silent.listening() as b, good.listening() as c:
+        servers = [split_host_port(s, 53) for s in (a, b, c)]
+        found = await StubResolver(servers, 0.1).addresses("gw.example.")
+        assert len(found) == 2
+        with pytest.raises(DnsError, match="SERVFAIL"):
+            await StubResolver(servers[:1], 0.1).addresses("gw.example.")
+        with pytest.raises(DnsError, match="timeout"):
+            await StubResolver(servers[1:2], 0.1).addresses("gw.example.")
+    with pytest.raises(DnsError, match=r"refused|timeout"):
+        await StubResolver([closed_port()], 0.1).addresses("gw.example.")
 
 
-def test_srv_as_go_discover_has_it() -> None:
-    async def main() -> None:
-        async with NameServer().listening() as at:
-            args = {"provider": "srv", "service": "mesh", "domain": "example.", "resolver": at}
-            found = await SrvProvider().addrs(args)
-            assert found == ["gw.example.:8443", "gone.example.:8444"]
-            assert await SrvProvider().addrs({**args, "service": "x", "proto": "udp"}) == [
-                "gw.example.:53"
-            ]
-            with pytest.raises(DiscoveryError, match="service or domain is required"):
-                await SrvProvider().addrs({"provider": "srv", "service": "mesh"})
-
-    run(main)
+async def test_srv_as_go_discover_has_it() -> None:
+    async with NameServer().listening() as at:
+        args = {"provider": "srv", "service": "mesh", "domain": "example.", "resolver": at}
+        found = await SrvProvider().addrs(args)
+        assert found == ["gw.example.:8443", "gone.example.:8444"]
+        assert await SrvProvider().addrs({**args, "service": "x", "proto": "udp"}) == [
+            "gw.example.:53"
+        ]
+        with pytest.raises(DiscoveryError, match="service or domain is required"):
+            await SrvProvider().addrs({"provider": "srv", "service": "mesh"})
 
 
-def test_resolv_conf_and_its_search_list(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_resolv_conf_and_its_search_list(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / "resolv.conf"
     path.write_text(
         "# x\nnameserver 192.0.2.53\nsearch other.example. example.\noptions ndots:2 timeout:1\n"
     )
     monkeypatch.setattr(dns_resolver, "RESOLV_CONF", str(path))
-
-    async def main() -> None:
-        async with NameServer().listening() as at:
-            assert len(await ask(at, host="gw")) == 2
-            assert len(await ask(at, host="gw.example")) == 2
-            path.unlink()
-            assert len(await ask(at, host="gw.example")) == 2
-
-    run(main)
+    async with NameServer().listening() as at:
+        assert len(await ask(at, host="gw")) == 2
+        assert len(await ask(at, host="gw.example")) == 2
+        path.unlink()
+        assert len(await ask(at, host="gw.example")) == 2
 
 
-def test_entries_of_all_kinds(
+async def test_entries_of_all_kinds(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def hosts(host: str) -> list[str]:
@@ -235,8 +218,7 @@ def test_entries_of_all_kinds(
         raise DnsError(f"lookup {host}: no such host")
 
     monkeypatch.setattr("proconsul.cluster.discovery.resolver.lookup_host", hosts)
-
-    async def main() -> None:
+    with caplog.at_level(logging.ERROR, "proconsul.agent"):
         async with NameServer().listening() as at:
             resolver = JoinResolver()
             entries = [
@@ -267,9 +249,6 @@ def test_entries_of_all_kinds(
                 "[::1]:8301",
             ]
             await resolver.gateway_addresses(entries)
-
-    with caplog.at_level(logging.ERROR, "proconsul.agent"):
-        run(main)
     complaints = [r.getMessage() for r in caplog.records]
     assert len(complaints) == 2, "once per reason, however often entries are resolved"
     assert "none.example" in complaints[0] or "none.example" in complaints[1]
@@ -286,13 +265,10 @@ def test_entries_of_all_kinds(
         ("provider=dns x", "discover: x: missing '='"),
     ],
 )
-def test_errors_of_discover_begin_as_go_discovers(entry: str, error: str) -> None:
-    async def main() -> None:
-        with pytest.raises(DiscoveryError) as caught:
-            await Discover(default_providers()).addrs(entry)
-        assert error in str(caught.value)
-
-    run(main)
+async def test_errors_of_discover_begin_as_go_discovers(entry: str, error: str) -> None:
+    with pytest.raises(DiscoveryError) as caught:
+        await Discover(default_providers()).addrs(entry)
+    assert error in str(caught.value)
 
 
 def test_names() -> None:
@@ -303,29 +279,23 @@ def test_names() -> None:
     ]  # fmt: skip
 
 
-def test_a_plugin() -> None:
+async def test_a_plugin() -> None:
     class Fixed:
         name = "fixed"
 
         async def addrs(self, args: Mapping[str, str]) -> list[str]:
             return [args["address"]]
 
-    async def main() -> None:
-        resolver = JoinResolver(Discover([Fixed()]))
-        assert await resolver.gateway_addresses(["provider=fixed address=192.0.2.1:7"]) == [
-            ("192.0.2.1", 7)
-        ]
-
-    run(main)
+    resolver = JoinResolver(Discover([Fixed()]))
+    assert await resolver.gateway_addresses(["provider=fixed address=192.0.2.1:7"]) == [
+        ("192.0.2.1", 7)
+    ]
 
 
-def test_plain_names_honour_the_hosts_file() -> None:
-    async def main() -> None:
-        assert "127.0.0.1" in await lookup_host("localhost")
-        with pytest.raises(DnsError):
-            await lookup_host("a..b")
-
-    run(main)
+async def test_plain_names_honour_the_hosts_file() -> None:
+    assert "127.0.0.1" in await lookup_host("localhost")
+    with pytest.raises(DnsError):
+        await lookup_host("a..b")
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from random import Random
 
 import pytest
@@ -96,52 +95,43 @@ def test_areas_are_merged() -> None:
     assert len(router.servers("dc1")) == 1
 
 
-def test_rebalance_puts_a_healthy_server_first_and_loses_none() -> None:
-    async def main() -> None:
-        router = Router("dc1", Random(3))
-        names = {f"s{i}.dc2" for i in range(6)}
-        for name in sorted(names):
-            router.add_server(AREA_WAN, server(name.removesuffix(".dc2")))
+async def test_rebalance_puts_a_healthy_server_first_and_loses_none() -> None:
+    router = Router("dc1", Random(3))
+    names = {f"s{i}.dc2" for i in range(6)}
+    for name in sorted(names):
+        router.add_server(AREA_WAN, server(name.removesuffix(".dc2")))
 
-        async def ping(candidate: ServerMeta) -> bool:
-            return candidate.node == "s4"
+    async def ping(candidate: ServerMeta) -> bool:
+        return candidate.node == "s4"
 
-        await router.rebalance(ping)
-        assert router.find_route("dc2").node == "s4"
-        assert {found.name for found in router.servers("dc2")} == names
-
-    asyncio.run(main())
+    await router.rebalance(ping)
+    assert router.find_route("dc2").node == "s4"
+    assert {found.name for found in router.servers("dc2")} == names
 
 
-def test_with_no_healthy_server_the_way_is_still_tried() -> None:
-    async def main() -> None:
-        router = Router("dc1", Random(3))
-        router.add_server(AREA_WAN, server("s1"))
+async def test_with_no_healthy_server_the_way_is_still_tried() -> None:
+    router = Router("dc1", Random(3))
+    router.add_server(AREA_WAN, server("s1"))
 
-        async def ping(_candidate: ServerMeta) -> bool:
-            return False
+    async def ping(_candidate: ServerMeta) -> bool:
+        return False
 
-        await router.rebalance(ping)
-        assert router.find_route("dc2") is not None
-
-    asyncio.run(main())
+    await router.rebalance(ping)
+    assert router.find_route("dc2") is not None
 
 
-def test_members_that_change_while_pinging() -> None:
-    async def main() -> None:
-        router = Router("dc1", Random(3))
-        router.add_area(AREA_WAN, [server("s1"), server("s2")])
+async def test_members_that_change_while_pinging() -> None:
+    router = Router("dc1", Random(3))
+    router.add_area(AREA_WAN, [server("s1"), server("s2")])
 
-        async def ping(candidate: ServerMeta) -> bool:
-            router.remove_server(AREA_WAN, candidate)
-            router.add_server(AREA_WAN, server("s3"))
-            return True
+    async def ping(candidate: ServerMeta) -> bool:
+        router.remove_server(AREA_WAN, candidate)
+        router.add_server(AREA_WAN, server("s3"))
+        return True
 
-        await router.rebalance(ping)
-        assert "s3" in {found.node for found in router.servers("dc2")}
-        assert len(router.servers("dc2")) == 2
-
-    asyncio.run(main())
+    await router.rebalance(ping)
+    assert "s3" in {found.node for found in router.servers("dc2")}
+    assert len(router.servers("dc2")) == 2
 
 
 def test_distance() -> None:
@@ -177,7 +167,7 @@ def test_adding_and_removing_a_server_does_not_look_at_the_others() -> None:
     assert looks == []
 
 
-def test_of_thousands_of_servers_only_the_next_ones_are_listed_and_pinged() -> None:
+async def test_of_thousands_of_servers_only_the_next_ones_are_listed_and_pinged() -> None:
     router = Router("dc1", Random(1))
     router.add_area(
         AREA_WAN, [ServerMeta(f"w{n}", f"w{n}", "dc2", ("::1", n)) for n in range(1000)]
@@ -188,7 +178,7 @@ def test_of_thousands_of_servers_only_the_next_ones_are_listed_and_pinged() -> N
         pinged.append(candidate)
         return False
 
-    asyncio.run(router.rebalance(ping))
+    await router.rebalance(ping)
     assert len(pinged) == len(router.servers("dc2")) == SERVERS_MAX
     router.failed(router.servers("dc2")[0])
     assert router.servers("dc2")[-1].name == f"w{SERVERS_MAX}"

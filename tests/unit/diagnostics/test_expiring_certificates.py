@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from proconsul.diagnostics.inventory.certificates import DatacenterCertificates, report
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.parsing import parse_rules
@@ -18,7 +20,6 @@ from proconsul.gossip.pool import GossipQueryResult
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.operator.census import CertificateCensus
-from proconsul.testing import virtual_time
 
 
 def leaf(name: str, ends_s: int = 1000, signer: str = "new") -> held.HeldCertificate:
@@ -45,40 +46,39 @@ class Pool:
         return GossipQueryResult(responses={"busy": page, "broken": b"\xc1"})
 
 
-def census(rules: str) -> dict[str, tuple[int, str]]:
+async def census(rules: str) -> dict[str, tuple[int, str]]:
     pool: Any = Pool()
     call = Call(Authorizer(parse_rules(rules), default_allow=True), None)
-    found = virtual_time.run(
-        CertificateCensus(pool, TaskScope("test").spawn).certificates(DCSpecificRequest(), call)
+    found = await CertificateCensus(pool, TaskScope("test").spawn).certificates(
+        DCSpecificRequest(), call
     )
     return {agent.node: (len(agent.certificates), agent.problem) for agent in found.agents or ()}
 
 
-def test_pages_are_joined_and_agents_without_an_answer_are_named() -> None:
-    assert census("") == {
+@pytest.mark.virtual_time
+async def test_pages_are_joined_and_agents_without_an_answer_are_named() -> None:
+    assert await census("") == {
         "busy": (80, ""),
         "broken": (0, "incomplete"),
         "consul": (0, "unsupported"),
     }
 
 
-def test_the_token_decides_which_nodes_and_leaves_are_shown() -> None:
-    assert "busy" not in census('node "busy" { policy = "deny" }')
-    assert census('service "web-7" { policy = "deny" }')["busy"] == (79, "")
+@pytest.mark.virtual_time
+async def test_the_token_decides_which_nodes_and_leaves_are_shown() -> None:
+    assert "busy" not in await census('node "busy" { policy = "deny" }')
+    assert (await census('service "web-7" { policy = "deny" }'))["busy"] == (79, "")
 
 
-def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
+@pytest.mark.virtual_time
+async def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
     pool: Any = Pool()
-
-    async def scenario() -> None:
-        async with TaskScope("test") as scope:
-            shared = CertificateCensus(pool, scope.spawn)
-            for _ in range(5):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(0.1):
-                        await shared.certificates(DCSpecificRequest(), Call(EVERYTHING, None))
-
-    virtual_time.run(scenario())
+    async with TaskScope("test") as scope:
+        shared = CertificateCensus(pool, scope.spawn)
+        for _ in range(5):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0.1):
+                    await shared.certificates(DCSpecificRequest(), Call(EVERYTHING, None))
     assert pool.asked_pages.count(0) == 1
 
 

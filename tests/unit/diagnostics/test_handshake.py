@@ -9,9 +9,10 @@ import pytest
 from proconsul.diagnostics.explanation import handshake
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
 from proconsul.testing.certs import TestAuthority
-from tests.support.federation_support import SniGateway, TestServer, closed_port, contexts, run
+from tests.support.federation_support import SniGateway, TestServer, closed_port, contexts
 
 
+@pytest.mark.deadline(60)
 @pytest.mark.parametrize(
     ("case", "reach"),
     [
@@ -22,7 +23,7 @@ from tests.support.federation_support import SniGateway, TestServer, closed_port
         ("no gateway", Reach.NOT_CONNECTED),
     ],
 )
-def test_the_outcome_names_the_step_that_fails(
+async def test_the_outcome_names_the_step_that_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str, reach: Reach
 ) -> None:
     monkeypatch.setattr(handshake, "HANDSHAKE_S", 30.0)
@@ -30,11 +31,7 @@ def test_the_outcome_names_the_step_that_fails(
     issuer = TestAuthority(tmp_path, "other") if case == "foreign" else trusted
     proxy = TestServer(contexts(issuer.server("s1", "dc2", expired=case == "expired")))
     roots = Path(trusted.ca_file).read_text(encoding="ascii")
-
-    async def main() -> None:
-        async with proxy.listening() as target, SniGateway({"api": target}).listening() as gateway:
-            address = closed_port() if case == "no gateway" else gateway
-            name = "other" if case == "no route" else "api"
-            assert (await shake_hands(Handshake(address, name, roots)))[0] is reach
-
-    run(main)
+    async with proxy.listening() as target, SniGateway({"api": target}).listening() as gateway:
+        address = closed_port() if case == "no gateway" else gateway
+        name = "other" if case == "no route" else "api"
+        assert (await shake_hands(Handshake(address, name, roots)))[0] is reach

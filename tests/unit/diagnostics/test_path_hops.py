@@ -21,15 +21,14 @@ from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
-from proconsul.testing import virtual_time
 from tests.support.probe_report_support import Servers, probe
 from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 
-def follow(rpc: RpcCaller, source: str, to: str) -> Report:
+async def follow(rpc: RpcCaller, source: str, to: str) -> Report:
     ends, client = (End.parse(source), End.parse(to)), ProbeClient(rpc, "secret", "dc1")
     test = PathTest(*ends, client, lambda call: Facts(call, AllowAll(), True, NOW))
-    return virtual_time.run(test.run())
+    return await test.run()
 
 
 @pytest.mark.parametrize(
@@ -45,14 +44,15 @@ def follow(rpc: RpcCaller, source: str, to: str) -> Report:
         ("RPC", "rpc", "source dns tcp sni tls alpn rpc"),
     ],
 )
-def test_a_path_ends_at_the_hop_that_fails(hop: str, cause: str, passed: str) -> None:
+@pytest.mark.virtual_time
+async def test_a_path_ends_at_the_hop_that_fails(hop: str, cause: str, passed: str) -> None:
     servers = Servers("dc1", "dc2")
     servers.probes["dc2"]["dc1"] = probe("dc1", hop, cause)
-    report = follow(servers.rpc, "dc2", "dc1")
+    report = await follow(servers.rpc, "dc2", "dc1")
     hops = report.paths[0].hops
     assert " ".join(step.hop for step in hops) == passed
     assert (report.verdict, report.problem, hops[-1].cause) == ("fails", hops[-1], cause)
-    assert follow(servers.rpc, "dc1", "dc2").verdict == "works"
+    assert (await follow(servers.rpc, "dc1", "dc2")).verdict == "works"
 
 
 @pytest.mark.parametrize(
@@ -72,14 +72,16 @@ def test_a_failed_lookup_has_a_cause_of_its_own() -> None:
     assert failure_of(error).cause is Cause.UNRESOLVED
 
 
-def test_a_token_that_the_destination_does_not_know_fails_last() -> None:
+@pytest.mark.virtual_time
+async def test_a_token_that_the_destination_does_not_know_fails_last() -> None:
     servers = Servers("dc1", "dc2")
     servers.errors["dc2"] = AclNotFoundError()
-    last = follow(servers.rpc, "dc1", "server:s1@dc2").paths[0].hops[-1]
+    last = (await follow(servers.rpc, "dc1", "server:s1@dc2")).paths[0].hops[-1]
     assert (last.hop, last.verdict) == ("rights", "fails")
 
 
-def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
+@pytest.mark.virtual_time
+async def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
     mesh, servers = TwoDatacenters(), Servers("dc1", "dc2")
     mesh.dc1.sidecar("web", to_api())
     mesh.dc2.sidecar("api")
@@ -92,7 +94,7 @@ def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
         }
         return await (servers.rpc if is_probe_report else mesh.rpc)(method, request)
 
-    report = follow(rpc, "service:web", "service:api@dc2")
+    report = await follow(rpc, "service:web", "service:api@dc2")
     assert report.verdict == "works"
     paths = [(path.target, path.role) for path in report.paths]
     assert paths[:2] == [("api in dc2", "used"), ("server s1 in dc2", "extra")]

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+import pytest
+
 from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.service_list import (
     FIRST_RESPONSE_TIMEOUT_S,
@@ -23,7 +25,8 @@ from proconsul.domain.federation.history import LastKnown
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing import virtual_time
+
+pytestmark = pytest.mark.virtual_time
 
 
 def instance(name: str, status: str, **fields: Any) -> catalog.CheckServiceNode:
@@ -63,66 +66,52 @@ def test_the_checks_of_a_sidecar_count_for_its_instance() -> None:
     assert rows == {"api": ServiceRow("api", "", True, ["v1"], {"dc1": (0, 0, 1)})}
 
 
-def test_only_a_visible_change_makes_a_new_version() -> None:
-    async def scenario() -> None:
-        async with TaskScope("test") as scope:
-            servers = Servers(scope)
-            assert await servers.next() == await servers.next()
-            servers.states["dc2"] = "warning"
-            servers.changed.fire()
-            assert (await servers.next()).services[0].instances == {
-                "dc1": (1, 0, 0),
-                "dc2": (0, 1, 0),
-            }
-
-    virtual_time.run(scenario())
+async def test_only_a_visible_change_makes_a_new_version() -> None:
+    async with TaskScope("test") as scope:
+        servers = Servers(scope)
+        assert await servers.next() == await servers.next()
+        servers.states["dc2"] = "warning"
+        servers.changed.fire()
+        assert (await servers.next()).services[0].instances == {
+            "dc1": (1, 0, 0),
+            "dc2": (0, 1, 0),
+        }
 
 
-def test_a_silent_datacenter_delays_nothing_and_its_services_become_unknown() -> None:
-    async def scenario() -> None:
-        async with TaskScope("test") as scope:
-            servers = Servers(scope)
-            servers.silent = "dc2"
-            assert [dc.status for dc in (await servers.next()).datacenters] == ["ok", "loading"]
-            assert asyncio.get_running_loop().time() < FIRST_RESPONSE_TIMEOUT_S + 0.1
-            first = await servers.next()
-            assert first.datacenters[1].status == "unreachable"
-            assert [(row.name, row.unknown) for row in first.services] == [
-                ("api", ()),
-                ("old", ("dc2",)),
-            ]
-            servers.silent = ""
-            assert (await servers.next()).datacenters[1].status == "ok"
-            servers.silent = "dc2"
-            listing = await servers.next()
-            assert listing.datacenters[1].last_contact is not None
-            assert listing.services == [
-                ServiceRow("api", "", False, [], {"dc1": (1, 0, 0)}, ("dc2",))
-            ]
-
-    virtual_time.run(scenario())
+async def test_a_silent_datacenter_delays_nothing_and_its_services_become_unknown() -> None:
+    async with TaskScope("test") as scope:
+        servers = Servers(scope)
+        servers.silent = "dc2"
+        assert [dc.status for dc in (await servers.next()).datacenters] == ["ok", "loading"]
+        assert asyncio.get_running_loop().time() < FIRST_RESPONSE_TIMEOUT_S + 0.1
+        first = await servers.next()
+        assert first.datacenters[1].status == "unreachable"
+        assert [(row.name, row.unknown) for row in first.services] == [
+            ("api", ()),
+            ("old", ("dc2",)),
+        ]
+        servers.silent = ""
+        assert (await servers.next()).datacenters[1].status == "ok"
+        servers.silent = "dc2"
+        listing = await servers.next()
+        assert listing.datacenters[1].last_contact is not None
+        assert listing.services == [ServiceRow("api", "", False, [], {"dc1": (1, 0, 0)}, ("dc2",))]
 
 
-def test_the_agent_stops_following_when_nobody_asks() -> None:
-    async def scenario() -> None:
-        async with TaskScope("test") as scope:
-            await Servers(scope).next()
-            await asyncio.sleep(2 * IDLE_S)
-            assert len(scope) == 0
-
-    virtual_time.run(scenario())
+async def test_the_agent_stops_following_when_nobody_asks() -> None:
+    async with TaskScope("test") as scope:
+        await Servers(scope).next()
+        await asyncio.sleep(2 * IDLE_S)
+        assert len(scope) == 0
 
 
-def test_invented_tokens_leave_capacity_for_those_with_permissions() -> None:
-    async def scenario() -> None:
-        async with TaskScope("test") as scope:
-            servers, nothing = Servers(scope), Authorizer(NO_RULES, default_allow=False)
-            for number in range(LISTS_MAX):
-                with suppress(DomainError):
-                    await servers.lists.get(f"invented-{number}", nothing, 0, 0)
-            assert (await servers.next()).datacenters
-
-    virtual_time.run(scenario())
+async def test_invented_tokens_leave_capacity_for_those_with_permissions() -> None:
+    async with TaskScope("test") as scope:
+        servers, nothing = Servers(scope), Authorizer(NO_RULES, default_allow=False)
+        for number in range(LISTS_MAX):
+            with suppress(DomainError):
+                await servers.lists.get(f"invented-{number}", nothing, 0, 0)
+        assert (await servers.next()).datacenters
 
 
 def test_the_tags_of_all_datacenters_are_merged() -> None:

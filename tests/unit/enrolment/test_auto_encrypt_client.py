@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
 from types import SimpleNamespace
 from typing import Any
@@ -26,6 +25,9 @@ from proconsul.net.tls_config import AutoTls, TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination
 from proconsul.util.errors import ConfigError, ProconsulError
 from tests.support.authority_support import Datacenter
+
+pytestmark = pytest.mark.deadline(20)
+
 
 IDENTITY = Identity("c0", "id", "dc1", "dc1")
 
@@ -70,103 +72,84 @@ async def _made(days_ago: int = 0) -> tuple[AutoEncrypt, Servers, TlsContexts]:
     return AutoEncrypt(settings, tls, servers, random.Random(1)), servers, tls  # type: ignore[arg-type]
 
 
-def _run(test: Callable[[], Awaitable[None]]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(20):
-            await test()
-
-    asyncio.run(bounded())
-
-
-def test_the_first_who_gives_one(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_first_who_gives_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RETRY_S_MIN", 0.001)
-
-    async def test() -> None:
-        it, servers, tls = await _made()
-        shown: list[AutoTls] = []
-        it.on_change = shown.append
-        servers.refusals = 3
-        await it.obtain()
-        assert servers.asked.count(("10.0.0.2", 8300)) == 2
-        assert shown == [tls.auto]
-        config = tls.config
-        assert config.mutual_tls_capable
-        assert config.use_tls
-        assert config.verify_server_hostname
-        names = x509.load_pem_x509_certificate(config.cert_pem.encode()).extensions
-        found = names.get_extension_for_class(x509.SubjectAlternativeName).value
-        assert found.get_values_for_type(x509.DNSName) == ["localhost", "a.example"]
-        assert ip_address("10.9.8.7") in found.get_values_for_type(x509.IPAddress)
-        tls.client()
-        tls.server(client_certificate=True)
-        assert config.key_pem not in repr(tls.auto)
-
-    _run(test)
+    it, servers, tls = await _made()
+    shown: list[AutoTls] = []
+    it.on_change = shown.append
+    servers.refusals = 3
+    await it.obtain()
+    assert servers.asked.count(("10.0.0.2", 8300)) == 2
+    assert shown == [tls.auto]
+    config = tls.config
+    assert config.mutual_tls_capable
+    assert config.use_tls
+    assert config.verify_server_hostname
+    names = x509.load_pem_x509_certificate(config.cert_pem.encode()).extensions
+    found = names.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert found.get_values_for_type(x509.DNSName) == ["localhost", "a.example"]
+    assert ip_address("10.9.8.7") in found.get_values_for_type(x509.IPAddress)
+    tls.client()
+    tls.server(client_certificate=True)
+    assert config.key_pem not in repr(tls.auto)
 
 
-def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.MonkeyPatch) -> None:
     expired = asyncio.Event()
     monkeypatch.setattr(module, "_expired", lambda _pem: expired.is_set())
+    it, servers, tls = await _made()
+    await it.obtain()
+    first = tls.auto.cert_pem
+    renewed, _ = await servers.primary.leaf("stands-for-the-agent")
+    answers: list[Any] = [renewed, ProconsulError("no servers"), None]
+    seeded: list[int] = []
 
-    async def test() -> None:
-        it, servers, tls = await _made()
-        await it.obtain()
-        first = tls.auto.cert_pem
-        renewed, _ = await servers.primary.leaf("stands-for-the-agent")
-        answers: list[Any] = [renewed, ProconsulError("no servers"), None]
-        seeded: list[int] = []
+    class Leaves:
+        def seed(self, request: LeafRequest, cert: Any, authorities: list[str]) -> None:
+            assert (request.agent, request.token) == ("c0", "agent-token")
+            assert authorities
+            seeded.append(cert.modify_index)
 
-        class Leaves:
-            def seed(self, request: LeafRequest, cert: Any, authorities: list[str]) -> None:
-                assert (request.agent, request.token) == ("c0", "agent-token")
-                assert authorities
-                seeded.append(cert.modify_index)
+        async def get(self, _request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
+            response = answers.pop(0)
+            if response is None:
+                await asyncio.sleep(60)
+            if isinstance(response, Exception):
+                expired.set()
+                raise response
+            assert index == seeded[0]
+            return CachedLeaf(SimpleNamespace(  # type: ignore[arg-type]
+                modify_index=response.modify_index, cert_pem=first,
+                private_key_pem=tls.auto.key_pem,
+            ), hit=False, age_s=0)  # fmt: skip
 
-            async def get(self, _request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
-                response = answers.pop(0)
-                if response is None:
-                    await asyncio.sleep(60)
-                if isinstance(response, Exception):
-                    expired.set()
-                    raise response
-                assert index == seeded[0]
-                return CachedLeaf(SimpleNamespace(  # type: ignore[arg-type]
-                    modify_index=response.modify_index, cert_pem=first,
-                    private_key_pem=tls.auto.key_pem,
-                ), hit=False, age_s=0)  # fmt: skip
-
-        keeping = asyncio.create_task(it.keep_certificate(Leaves()))  # type: ignore[arg-type]
-        while len(seeded) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
-        assert tls.auto.cert_pem != first
-        keeping.cancel()
-
-    _run(test)
+    keeping = asyncio.create_task(it.keep_certificate(Leaves()))  # type: ignore[arg-type]
+    while len(seeded) < 2:  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+    assert tls.auto.cert_pem != first
+    keeping.cancel()
 
 
 @pytest.mark.parametrize(("days_ago", "is_replaced"), [(0, False), (10, True)])
-def test_only_an_expired_certificate_is_replaced_while_renewals_fail(
+async def test_only_an_expired_certificate_is_replaced_while_renewals_fail(
     days_ago: int, is_replaced: bool
 ) -> None:
-    async def test() -> None:
-        automatic, servers, tls = await _made(days_ago)
-        await automatic.obtain()
-        first, calls, retried = tls.auto.cert_pem, list[int](), asyncio.Event()
-        servers.primary.now_ns = time.time_ns()
+    automatic, servers, tls = await _made(days_ago)
+    await automatic.obtain()
+    first, calls, retried = tls.auto.cert_pem, list[int](), asyncio.Event()
+    servers.primary.now_ns = time.time_ns()
 
-        async def fail(_request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
-            calls.append(index)
-            if len(calls) > 1:
-                retried.set()
-            raise ProconsulError("no servers")
+    async def fail(_request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
+        calls.append(index)
+        if len(calls) > 1:
+            retried.set()
+        raise ProconsulError("no servers")
 
-        leaves: Any = SimpleNamespace(seed=lambda *_: None, get=fail)
-        keeping = asyncio.create_task(automatic.keep_certificate(leaves))
-        await retried.wait()
-        keeping.cancel()
-        assert (tls.auto.cert_pem != first) == is_replaced
-
-    _run(test)
+    leaves: Any = SimpleNamespace(seed=lambda *_: None, get=fail)
+    keeping = asyncio.create_task(automatic.keep_certificate(leaves))
+    await retried.wait()
+    keeping.cancel()
+    assert (tls.auto.cert_pem != first) == is_replaced
 
 
 def test_what_cannot_be_used_changes_nothing() -> None:

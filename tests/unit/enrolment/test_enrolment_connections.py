@@ -34,9 +34,11 @@ from proconsul.testing.waiting import until
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError, RemoteError
-from tests.support.enrolment_support import ROOT, Cluster, applicant, with_primary
+from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 
 LINE = InvitationLine("secret", (b"p" * 32,), "dc2", "consul", ("server",), "dc1", (), ())
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
 def _deadline() -> float:
@@ -71,7 +73,6 @@ def test_any_damage_to_the_line_is_noticed_but_wrapping_is_not_damage() -> None:
                     InvitationLine.parse(damaged)
 
 
-@with_primary
 async def test_a_peer_without_a_certificate_can_only_enrol(cluster: Cluster) -> None:
     address, rpc = cluster.first.config.rpc_advertise, Purpose.RPC_SINGLE.alpn
     invite = ("Invitation.Create", encode(InviteRequest(token=ROOT, target="dc1")))
@@ -97,7 +98,6 @@ async def test_a_peer_without_a_certificate_can_only_enrol(cluster: Cluster) -> 
     assert not await cluster.invitations()
 
 
-@with_primary
 async def test_a_hello_may_arrive_in_parts_and_a_silent_peer_is_dropped(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,7 +119,6 @@ async def test_a_hello_may_arrive_in_parts_and_a_silent_peer_is_dropped(
     assert tls.selected_alpn_protocol() == enrolment.ALPN
 
 
-@with_primary
 async def test_an_impostor_never_sees_the_secret(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,11 +161,11 @@ async def test_an_impostor_never_sees_the_secret(
     assert set(called) == {"Enrolment.Roots"}
 
 
-def test_an_unreachable_gateway_is_named_with_a_remedy() -> None:
+async def test_an_unreachable_gateway_is_named_with_a_remedy() -> None:
     port = free_port()
     line = replace(LINE, gateways=(("127.0.0.1", port),))
     with pytest.raises(ProconsulError, match=rf"(?s)127.0.0.1:{port}.*firewall.*-via"):
-        asyncio.run(enrol(line, applicant("s1", "server"), timeout_s=0.05))
+        await enrol(line, applicant("s1", "server"), timeout_s=0.05)
 
 
 def test_a_flood_through_the_gateways_leaves_the_lan_its_share() -> None:

@@ -26,7 +26,15 @@ from proconsul.server import departure
 from proconsul.server.operator import autopilot
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
-from tests.support.enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
+from tests.support.enrolment_support import (
+    GOSSIP_KEY,
+    ROOT,
+    Cluster,
+    applicant,
+    started_primary,
+)
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
 @pytest.fixture(autouse=True)
@@ -47,7 +55,6 @@ def names(got: Enrolment) -> set[str]:
     }
 
 
-@with_primary
 async def test_a_client_gets_what_it_needs_and_no_more(cluster: Cluster) -> None:
     got = await enrol(await cluster.invite("dc1", "client"), applicant("server"))
     assert (got.gossip_keys, got.bootstrap_expect) == ((GOSSIP_KEY,), 0)
@@ -73,7 +80,6 @@ async def test_a_client_gets_what_it_needs_and_no_more(cluster: Cluster) -> None
                 await call
 
 
-@with_primary
 async def test_no_secret_is_logged_and_the_invitation_is_not_stored(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -92,7 +98,6 @@ async def test_no_secret_is_logged_and_the_invitation_is_not_stored(
     assert not any(line.secret.encode() in data for data in stored)
 
 
-@with_primary
 async def test_a_hostile_request_is_refused_and_costs_no_use(cluster: Cluster) -> None:
     await cluster.add_gateway()
     line = await cluster.invite("dc1", "client")
@@ -119,7 +124,6 @@ async def test_a_hostile_request_is_refused_and_costs_no_use(cluster: Cluster) -
     assert (await enrol(replace(line, datacenter="dc9"), applicant("web"))).datacenter == "dc1"
 
 
-@with_primary
 async def test_an_invitation_ends_by_time_revocation_or_promotion(cluster: Cluster) -> None:
     expired, revoked, void = [await cluster.invite(ttl_ns=ttl) for ttl in (1, 10**12, 10**13)]
     machine = applicant("g1", "gateway")
@@ -136,7 +140,6 @@ async def test_an_invitation_ends_by_time_revocation_or_promotion(cluster: Clust
     assert cluster.has_token(got.tokens["gateway"])
 
 
-@with_primary
 async def test_concurrent_machines_share_neither_a_use_nor_a_name(cluster: Cluster) -> None:
     line = await cluster.invite("dc1", "client", uses=2)
     others = [await cluster.invite("dc1", "client") for _ in range(3)]
@@ -151,7 +154,6 @@ async def test_concurrent_machines_share_neither_a_use_nor_a_name(cluster: Clust
         assert results.count(EnrolmentRefusedError) == len(attempts) - admitted
 
 
-@with_primary
 async def test_the_same_key_repeats_its_join_but_gets_no_second_name(cluster: Cluster) -> None:
     line, key = await cluster.invite("dc1", "client"), new_key()
     got = await enrol(line, applicant("web", key=key))
@@ -162,7 +164,6 @@ async def test_the_same_key_repeats_its_join_but_gets_no_second_name(cluster: Cl
             await enrol(line, other)
 
 
-@with_primary
 async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -188,7 +189,6 @@ async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
     assert sorted(row.token.secret_id for row in held) == sorted(got.tokens.values())
 
 
-@with_primary
 async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: Cluster) -> None:
     second, _ = await cluster.add_server("s2")
     line, machine = await cluster.invite("dc1", "client"), applicant("web")
@@ -215,7 +215,6 @@ async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: C
         await enrol(await cluster.invite(), applicant("s1", "server"))
 
 
-@with_primary
 async def test_the_printed_remedy_releases_a_reserved_name(cluster: Cluster) -> None:
     line = await cluster.invite("dc1", "client", uses=2)
     lost = await enrol(line, applicant("web"))
@@ -227,7 +226,6 @@ async def test_the_printed_remedy_releases_a_reserved_name(cluster: Cluster) -> 
     assert not cluster.has_token(lost.tokens["dns"])
 
 
-@with_primary
 async def test_a_new_datacenter_forms_through_a_gateway_in_any_order(cluster: Cluster) -> None:
     with pytest.raises(DomainError, match="no mesh gateway"):
         await cluster.invite("dc2")
@@ -257,7 +255,6 @@ async def test_a_new_datacenter_forms_through_a_gateway_in_any_order(cluster: Cl
         await enrol(line, applicant("s4", "server"))
 
 
-@with_primary
 async def test_a_client_of_a_secondary_needs_only_its_own_servers(cluster: Cluster) -> None:
     await cluster.add_gateway()
     secondary, _ = await cluster.add_server("t1", "dc2")
@@ -276,14 +273,12 @@ async def test_a_client_of_a_secondary_needs_only_its_own_servers(cluster: Clust
     await enrol(await cluster.invite("dc2", "gateway"), applicant("g2", "gateway"))
 
 
-@with_primary
 async def test_revoked_initial_tokens_stay_revoked(cluster: Cluster) -> None:
     await invitations.revoke_datacenter(cluster.first.context, "dc1")
     await tokens.create_initial_tokens(cluster.first.context)
     assert not any(map(cluster.has_token, cluster.initial_tokens.values()))
 
 
-@with_primary
 async def test_a_removed_datacenter_needs_a_new_invitation(cluster: Cluster) -> None:
     await cluster.add_gateway()
     line, context = await cluster.invite("dc2"), cluster.first.context
@@ -298,7 +293,6 @@ async def test_a_removed_datacenter_needs_a_new_invitation(cluster: Cluster) -> 
     ).bootstrap_expect == 1
 
 
-@with_primary
 async def test_invitations_are_limited_and_cannot_resize_a_running_datacenter(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

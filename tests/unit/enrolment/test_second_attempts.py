@@ -13,7 +13,9 @@ from proconsul.enrolment.client import enrol
 from proconsul.pki.agent_ca import new_key
 from proconsul.rpc import methods
 from proconsul.testing.waiting import until
-from tests.support.enrolment_support import ROOT, Cluster, applicant, with_primary
+from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
 async def warning(cluster: Cluster) -> str:
@@ -21,7 +23,6 @@ async def warning(cluster: Cluster) -> str:
     return " ".join((await cluster.first.call(methods.INVITATION_CREATE, request)).warnings)
 
 
-@with_primary
 async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) -> None:
     line, key = await cluster.invite(uses=1), new_key()
     await enrol(line, applicant("g1", "gateway", key))
@@ -29,7 +30,6 @@ async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) ->
         await enrol(line, applicant("g1", "server", key))
 
 
-@with_primary
 async def test_a_machine_that_never_started_is_revoked_until_a_new_invitation(
     cluster: Cluster,
 ) -> None:
@@ -42,7 +42,6 @@ async def test_a_machine_that_never_started_is_revoked_until_a_new_invitation(
     assert (await enrol(new, thief)).tokens == (await enrol(new, thief)).tokens
 
 
-@with_primary
 async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Cluster) -> None:
     await cluster.add_gateway()
     assert not await warning(cluster)

@@ -21,32 +21,30 @@ from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
 from tests.support.memory_stream import memory_pair
 from tests.support.scheduling import one_step_at_a_time, use_clock
-from tests.unit.gossip.test_gossip_pool import World, eventually, run
+from tests.unit.gossip.test_gossip_pool import eventually, gossip_world
+
+pytestmark = pytest.mark.virtual_time
 
 
 def changed(kind: Kind, name: str, version: int = 0) -> MemberEvent:
     return MemberEvent(kind, (Member(name, ("10.0.0.1", version), {}, MemberStatus.ALIVE),))
 
 
-def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
+async def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
     """Returns what arrives if the receiver has time for one event in each loop iteration."""
     heard: list[PoolEvent] = []
-
-    async def test() -> None:
-        events_relay = EventRelay(heard.append, logging.getLogger("test"))
-        one_step_at_a_time()
-        running_scheduler().has_time()  # begins the slice, which the first event then exceeds
-        for event in events:
-            events_relay.put(event)
-        await asyncio.sleep(0)
-        assert len(heard) < len(events)
-        await events_relay.drain()
-
-    asyncio.run(test())
+    events_relay = EventRelay(heard.append, logging.getLogger("test"))
+    one_step_at_a_time()
+    running_scheduler().has_time()  # begins the slice, which the first event then exceeds
+    for event in events:
+        events_relay.put(event)
+    await asyncio.sleep(0)
+    assert len(heard) < len(events)
+    await events_relay.drain()
     return heard
 
 
-def test_ordinary_events_all_arrive_in_order() -> None:
+async def test_ordinary_events_all_arrive_in_order() -> None:
     events: list[PoolEvent] = []
     for number in range(100):
         events += (
@@ -54,34 +52,34 @@ def test_ordinary_events_all_arrive_in_order() -> None:
             UserEvent(number, "e", b"", False),
             changed(Kind.FAILED, "a"),
         )
-    assert relayed(events) == events
+    assert await relayed(events) == events
 
 
-def test_in_a_flood_the_last_event_of_each_kind_arrives_for_each_member(
+async def test_in_a_flood_the_last_event_of_each_kind_arrives_for_each_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(relay, "EXACT_MAX", 2)
     early: list[PoolEvent] = [changed(Kind.JOIN, name) for name in "abcd"]
     flapping = [changed(kind, "x", n) for n in range(100) for kind in (Kind.JOIN, Kind.FAILED)]
     last = changed(Kind.JOIN, "x", 100)
-    assert relayed([*early, *flapping, last]) == [*early, flapping[-1], last]
+    assert await relayed([*early, *flapping, last]) == [*early, flapping[-1], last]
 
 
-def test_user_events_beyond_the_limit_are_dropped_but_no_member_event(
+async def test_user_events_beyond_the_limit_are_dropped_but_no_member_event(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(relay, "WAITING_BYTES_MAX", 3 * 1201)
     events: list[PoolEvent] = [UserEvent(number, "e", bytes(1000), False) for number in range(10)]
     events.append(changed(Kind.FAILED, "a"))
-    assert relayed(events) == [*events[:4], events[-1]]
+    assert await relayed(events) == [*events[:4], events[-1]]
 
 
-def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
+async def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
     def packet(name: str, count: int) -> bytes:
         events = (wire.UserEventMessage(5, name, b"%d" % number) for number in range(count))
         return make_compound([b"\x08" + wire.encode_user_event(event) for event in events])
 
-    async def scenario(world: World) -> None:
+    async with gossip_world() as world:
         pool = await world.pool("a")
         pump, ticks = pool._pump, iter(range(10**9))
         use_clock(lambda: next(ticks) * SLICE_S / 5)
@@ -98,13 +96,11 @@ def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
         await eventually(lambda: len(names()) == 401, "all events")
         assert names().index("honest") < 40
 
-    run(scenario)
 
-
-def test_gossip_goes_on_after_an_error_in_a_timer(
+async def test_gossip_goes_on_after_an_error_in_a_timer(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def scenario(world: World) -> None:
+    async with gossip_world() as world:
         pool = await world.pool("a")
         calls: list[float] = []
 
@@ -114,15 +110,13 @@ def test_gossip_goes_on_after_an_error_in_a_timer(
 
         monkeypatch.setattr(pool._machine().memberlist._prober, "tick", failing)
         await eventually(lambda: len(calls) >= 3, "further probes")
-
-    run(scenario)
     assert "a timer of gossip failed" in caplog.text
 
 
-def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
+async def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def scenario(world: World) -> None:
+    async with gossip_world() as world:
         serf, loop = (await world.pool("a"))._machine(), asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         spans: list[tuple[float, float]] = []
@@ -137,15 +131,12 @@ def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
         monkeypatch.undo()
         assert min(began - ended for (_, ended), (began, _) in pairwise(spans)) >= 0.0049
 
-    run(scenario)
 
-
-def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
+async def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("proconsul.gossip.pump.UNREAD_BYTES_MAX", 3_500_000)
-
-    async def scenario(world: World) -> None:
+    async with gossip_world() as world:
         pump = (await world.pool("a"))._pump
         assert pump is not None
         for ltime in range(1, 112):  # the state now has a megabyte
@@ -160,5 +151,3 @@ def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
             await peer.read(1)  # the state has been encoded
         await asyncio.wait(served[:7], timeout=30)
         assert [task.done() for task in served] == [True] * 7 + [False] * 3
-
-    run(scenario)

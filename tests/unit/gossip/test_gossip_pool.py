@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -22,8 +23,9 @@ from proconsul.gossip.core.serf import (
 )
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.targets import JoinError
-from proconsul.testing import virtual_time
 from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
+
+pytestmark = pytest.mark.virtual_time
 
 
 async def eventually(condition: Callable[[], object], what: str) -> None:
@@ -81,16 +83,14 @@ class World:
             await pool.shutdown()
 
 
-def run(scenario: Callable[[World], Any]) -> None:
-    async def main() -> None:
-        world = World()
-        try:
-            async with asyncio.timeout(30):
-                await scenario(world)
-        finally:
-            await world.close()
-
-    virtual_time.run(main())
+@asynccontextmanager
+async def gossip_world() -> AsyncIterator[World]:
+    world = World()
+    try:
+        async with asyncio.timeout(30):
+            yield world
+    finally:
+        await world.close()
 
 
 def place(pool: GossipPool) -> str:
@@ -103,8 +103,8 @@ def status(pool: GossipPool, name: str) -> MemberStatus | None:
     return member.status if member else None
 
 
-def test_three_join_one_leaves_one_dies_and_is_pruned():
-    async def scenario(world: World) -> None:
+async def test_three_join_one_leaves_one_dies_and_is_pruned():
+    async with gossip_world() as world:
         a, b, c = [await world.pool(name) for name in "abc"]
         assert await b.join([f"a/{place(a)}"]) == 1
         assert await c.join([place(a), place(b)]) == 2
@@ -130,11 +130,9 @@ def test_three_join_one_leaves_one_dies_and_is_pruned():
             MemberEventKind.REAP,
         ]
 
-    run(scenario)
 
-
-def test_events_are_delivered_once_and_old_ones_can_be_ignored():
-    async def scenario(world: World) -> None:
+async def test_events_are_delivered_once_and_old_ones_can_be_ignored():
+    async with gossip_world() as world:
         a, b = await world.pool("a"), await world.pool("b")
         await a.user_event("before", b"1")
         await b.join([place(a)], ignore_old=True)
@@ -154,11 +152,9 @@ def test_events_are_delivered_once_and_old_ones_can_be_ignored():
         with pytest.raises(SerfError, match="512 bytes after encoding"):
             await a.user_event("x", bytes(500))
 
-    run(scenario)
 
-
-def test_queries_filter_relay_and_refuse_what_is_too_large():
-    async def scenario(world: World) -> None:
+async def test_queries_filter_relay_and_refuse_what_is_too_large():
+    async with gossip_world() as world:
         a = await world.pool("a", tags={"role": "x"})
         others = [await world.pool(name, tags={"role": "db-1"}) for name in "bcd"]
         for pool in others:
@@ -175,11 +171,10 @@ def test_queries_filter_relay_and_refuse_what_is_too_large():
         with pytest.raises(SerfError, match="query exceeds limit of 1024"):
             await a.query("q", bytes(2000))
 
-    run(scenario)
 
+async def test_merge_refusal_names_the_reason():
+    async with gossip_world() as world:
 
-def test_merge_refusal_names_the_reason():
-    async def scenario(world: World) -> None:
         def only_dc1(members: Any) -> str | None:
             wrong = [m.name for m in members if m.tags.get("dc") != "dc1"]
             return f"Member '{wrong[0]}' part of wrong datacenter" if wrong else None
@@ -191,11 +186,9 @@ def test_merge_refusal_names_the_reason():
             await a.join([place(b)])
         assert len(a.members()) == 1
 
-    run(scenario)
 
-
-def test_rejoin_by_snapshot_but_not_after_a_leave(tmp_path: Path):
-    async def scenario(world: World) -> None:
+async def test_rejoin_by_snapshot_but_not_after_a_leave(tmp_path: Path):
+    async with gossip_world() as world:
         snapshot = tmp_path / "s"
         a = await world.pool("a")
         b = await world.pool("b", snapshot=snapshot)
@@ -215,11 +208,9 @@ def test_rejoin_by_snapshot_but_not_after_a_leave(tmp_path: Path):
         await asyncio.sleep(5)
         assert [m.name for m in third.members()] == ["b"]
 
-    run(scenario)
 
-
-def test_failed_members_are_reconnected_and_reaped():
-    async def scenario(world: World) -> None:
+async def test_failed_members_are_reconnected_and_reaped():
+    async with gossip_world() as world:
         a, b = await world.pool("a", reconnect_interval_s=0.1), await world.pool("b")
         c = await world.pool("c", reap_interval_s=0.1, reconnect_timeout_s=0.0)
         await a.join([place(b), place(c)])
@@ -230,11 +221,9 @@ def test_failed_members_are_reconnected_and_reaped():
         world.network.cut.clear()
         await eventually(lambda: status(a, "b") is MemberStatus.ALIVE, "b is back")
 
-    run(scenario)
 
-
-def test_requests_on_a_pool_that_is_not_running_are_refused():
-    async def scenario(world: World) -> None:
+async def test_requests_on_a_pool_that_is_not_running_are_refused():
+    async with gossip_world() as world:
         a = await world.pool("a")
         with pytest.raises(SerfError, match="tags exceeds limit of 512"):
             await a.set_tags({"k": "v" * 600})
@@ -247,5 +236,3 @@ def test_requests_on_a_pool_that_is_not_running_are_refused():
             a.members()
         with pytest.raises(JoinError):
             await (await world.pool("b")).join(["10.0.0.9:1"])
-
-    run(scenario)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from proconsul.gossip.targets import JoinTarget, TargetError, parse_target, resolve
@@ -33,13 +31,10 @@ def test_nonsense_is_refused_by_name(text: str):
         parse_target(text, 8301)
 
 
-def test_literals_and_names_resolve():
-    async def scenario() -> None:
-        assert await resolve(JoinTarget("", "0:0::1", 5)) == [("::1", 5)]
-        found = await resolve(JoinTarget("", "localhost", 5))
-        assert set(found) <= {("127.0.0.1", 5), ("::1", 5)}
-        assert found
-        with pytest.raises(TargetError, match="lookup"):
-            await resolve(JoinTarget("", "no such host", 5))
-
-    asyncio.run(scenario())
+async def test_literals_and_names_resolve():
+    assert await resolve(JoinTarget("", "0:0::1", 5)) == [("::1", 5)]
+    found = await resolve(JoinTarget("", "localhost", 5))
+    assert set(found) <= {("127.0.0.1", 5), ("::1", 5)}
+    assert found
+    with pytest.raises(TargetError, match="lookup"):
+        await resolve(JoinTarget("", "no such host", 5))

@@ -17,8 +17,10 @@ from proconsul.gossip.keyring_file import KeyringFileError
 from proconsul.gossip.pool import GossipPool
 from proconsul.gossip.targets import JoinError
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing import virtual_time
 from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
+
+pytestmark = pytest.mark.virtual_time
+
 
 OLD, NEW = b"o" * 16, b"n" * 32
 
@@ -81,13 +83,11 @@ class Pair:
             await b.shutdown()
 
 
-def test_a_rotation_reaches_all_and_is_kept() -> None:
+async def test_a_rotation_reaches_all_and_is_kept() -> None:
     pair = Pair()
-    outcomes = virtual_time.run(
-        pair.run(
+    outcomes = await pair.run(
             ("install", told(NEW)), ("list", ""), ("use", told(NEW)), ("remove", told(OLD)), ("list", "")
-        )
-    )  # fmt: skip
+        )  # fmt: skip
     assert [outcome.error for outcome in outcomes] == [""] * 5
     assert outcomes[1].keys == {told(OLD): 2, told(NEW): 2}
     assert outcomes[1].primary_keys == {told(OLD): 2}
@@ -95,33 +95,29 @@ def test_a_rotation_reaches_all_and_is_kept() -> None:
     assert pair.kept == {"a": [NEW], "b": [NEW]}
 
 
-def test_keys_are_kept_once_another_member_understood_them() -> None:
+async def test_keys_are_kept_once_another_member_understood_them() -> None:
     pair = Pair()
-
-    async def test() -> None:
-        pools = [pair.pool("a"), pair.pool("mistyped", NEW), pair.pool("right")]
-        first, mistyped, right = pools
-        try:
-            for pool in pools:
-                await pool.start()
-            host, port = first.local().address
-            with pytest.raises(JoinError):
-                await mistyped.join([f"{host}:{port}"])
-            assert pair.proven == {}
-            await right.join([f"{host}:{port}"])
-            async with asyncio.timeout(30):
-                while len(pair.proven) < 2:  # noqa: ASYNC110 - there is no event for it
-                    await asyncio.sleep(0.01)
-        finally:
-            for pool in pools:
-                await pool.shutdown()
-
-    virtual_time.run(test())
+    pools = [pair.pool("a"), pair.pool("mistyped", NEW), pair.pool("right")]
+    first, mistyped, right = pools
+    try:
+        for pool in pools:
+            await pool.start()
+        host, port = first.local().address
+        with pytest.raises(JoinError):
+            await mistyped.join([f"{host}:{port}"])
+        assert pair.proven == {}
+        await right.join([f"{host}:{port}"])
+        async with asyncio.timeout(30):
+            while len(pair.proven) < 2:  # noqa: ASYNC110 - there is no event for it
+                await asyncio.sleep(0.01)
+    finally:
+        for pool in pools:
+            await pool.shutdown()
     assert pair.proven == {"a": [OLD], "right": [OLD]}
 
 
 @pytest.mark.parametrize("newer", [OLD, b"x" * 16], ids=["right", "wrong"])
-def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newer: bytes) -> None:
+async def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newer: bytes) -> None:
     pair = Pair()
 
     async def test() -> list[bytes]:
@@ -141,15 +137,13 @@ def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newer: byt
             await first.shutdown()
             await away.shutdown()
 
-    keys = virtual_time.run(test())
+    keys = await test()
     assert keys == [OLD if newer == OLD else NEW]
     assert pair.kept.get("away") == ([OLD] if newer == OLD else None)
 
 
-def test_refusals_are_told_by_member() -> None:
-    outcomes = virtual_time.run(
-        Pair().run(("use", told(NEW)), ("remove", told(OLD)), ("install", "!!"))
-    )
+async def test_refusals_are_told_by_member() -> None:
+    outcomes = await Pair().run(("use", told(NEW)), ("remove", told(OLD)), ("install", "!!"))
     unknown, primary, nonsense = outcomes
     assert unknown.error == primary.error == "2/2 nodes reported failure"
     assert unknown.messages == dict.fromkeys("ab", "Requested key is not in the keyring")
@@ -157,48 +151,43 @@ def test_refusals_are_told_by_member() -> None:
     assert nonsense.error == "illegal base64 data at input byte 0"
 
 
-def test_a_key_that_cannot_be_kept_is_a_failure() -> None:
+async def test_a_key_that_cannot_be_kept_is_a_failure() -> None:
     pair = Pair()
     pair.full = {"b"}
-    (outcome,) = virtual_time.run(pair.run(("install", told(NEW))))
+    (outcome,) = await pair.run(("install", told(NEW)))
     assert outcome.error == "1/2 nodes reported failure"
     assert outcome.messages == {"b": "Failed to write keyring file: disk full"}
 
 
-def test_keys_are_saved_on_a_thread_and_waiting_queries_share_one_write() -> None:
+async def test_keys_are_saved_on_a_thread_and_waiting_queries_share_one_write() -> None:
     writes: list[tuple[bool, list[bytes]]] = []
     answered: list[int] = []
 
     def save(keys: Sequence[bytes]) -> None:
         writes.append((threading.current_thread() is threading.main_thread(), list(keys)))
 
-    async def test() -> None:
-        async with TaskScope("test") as scope:
-            saver, keyring = (
-                KeySaver(scope, lambda query, _: answered.append(query.id)),
-                Keyring(OLD),
-            )
-            for number in range(20):
-                if number == 19:
-                    keyring.add(NEW)
-                saver.save(save, keyring, QueryEvent(1, number, "", b"", "", ("", 0), 0, 0.0))
-            assert answered == []
-            await saver.saved()
-
-    virtual_time.run(test())
+    async with TaskScope("test") as scope:
+        saver, keyring = (
+            KeySaver(scope, lambda query, _: answered.append(query.id)),
+            Keyring(OLD),
+        )
+        for number in range(20):
+            if number == 19:
+                keyring.add(NEW)
+            saver.save(save, keyring, QueryEvent(1, number, "", b"", "", ("", 0), 0, 0.0))
+        assert answered == []
+        await saver.saved()
     assert writes == [(False, [OLD, NEW])]
     assert answered == list(range(20))
 
 
-def test_a_silent_member_is_missed() -> None:
+async def test_a_silent_member_is_missed() -> None:
     pair = Pair(query_timeout_mult=8)
-    (outcome,) = virtual_time.run(pair.run(("list", ""), cut="b"))
+    (outcome,) = await pair.run(("list", ""), cut="b")
     assert outcome.error == "1/2 nodes reported success"
 
 
-def test_without_encryption_there_is_nothing_to_change() -> None:
-    listed, installed = virtual_time.run(
-        Pair(encrypted=False).run(("list", ""), ("install", told(NEW)))
-    )
+async def test_without_encryption_there_is_nothing_to_change() -> None:
+    listed, installed = await Pair(encrypted=False).run(("list", ""), ("install", told(NEW)))
     assert set(listed.messages.values()) == {"Keyring is empty (encryption not enabled)"}
     assert set(installed.messages.values()) == {"No keyring to modify (encryption not enabled)"}

@@ -30,7 +30,7 @@ def configured(proxy: str, provider: str = "prometheus") -> AgentConfig:
     return load_config(("-dev", "-node=n1", f"-hcl={text}")).config
 
 
-def proxied(
+async def proxied(
     target: str = "api/v1/query",
     reply: bytes | None = OK + JSON + b"\r\n{}",
     *,
@@ -60,11 +60,11 @@ def proxied(
             private = dict.fromkeys(("x_consul_token", "authorization", "cookie"), "private")
             return await ask(api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private)
 
-    return asyncio.run(run()), received
+    return await run(), received
 
 
-def test_only_the_query_and_the_configured_headers_reach_the_backend() -> None:
-    response, (request,) = proxied("api/v1/query?query=a%2Bb%0D%0A+c")
+async def test_only_the_query_and_the_configured_headers_reach_the_backend() -> None:
+    response, (request,) = await proxied("api/v1/query?query=a%2Bb%0D%0A+c")
     assert (response.status, response.body) == (200, b"{}")
     assert request.startswith(b"GET /base/api/v1/query?query=a%2Bb%0D%0A+c HTTP/1.1\r\n")
     assert b"authorization: secret" in request
@@ -72,25 +72,25 @@ def test_only_the_query_and_the_configured_headers_reach_the_backend() -> None:
 
 
 @pytest.mark.parametrize("query", ["token=t", "a=1;token=t", "%74oken=t"])
-def test_a_token_in_the_query_is_refused(query: str) -> None:
-    response, received = proxied(f"api/v1/query?{query}")
+async def test_a_token_in_the_query_is_refused(query: str) -> None:
+    response, received = await proxied(f"api/v1/query?{query}")
     assert (response.status, received) == (500 if ";" in query else 400, [])
 
 
 @pytest.mark.parametrize(
     "rules", ["", NODES, SERVICES, NODES + SERVICES + 'service "hr" { policy = "deny" }']
 )
-def test_the_token_must_read_all_nodes_and_services(rules: str) -> None:
-    response, received = proxied(rules=rules)
+async def test_the_token_must_read_all_nodes_and_services(rules: str) -> None:
+    response, received = await proxied(rules=rules)
     assert (response.status, received) == (403, [])
 
 
-def test_only_allowed_paths_are_forwarded() -> None:
-    assert proxied("api/v1/query_range")[0].status == 200
-    assert proxied("api/v1/status/config")[0].status == 403
-    assert proxied("own", more='path_allowlist = ["/base/own"]')[0].status == 200
-    assert proxied(more='path_allowlist = ["/base/own"]')[0].status == 403
-    assert proxied("anything", provider="")[0].status == 200
+async def test_only_allowed_paths_are_forwarded() -> None:
+    assert (await proxied("api/v1/query_range"))[0].status == 200
+    assert (await proxied("api/v1/status/config"))[0].status == 403
+    assert (await proxied("own", more='path_allowlist = ["/base/own"]'))[0].status == 200
+    assert (await proxied(more='path_allowlist = ["/base/own"]'))[0].status == 403
+    assert (await proxied("anything", provider=""))[0].status == 200
 
 
 @pytest.mark.parametrize(
@@ -108,8 +108,8 @@ def test_only_allowed_paths_are_forwarded() -> None:
         "x%0A",
     ],
 )
-def test_no_path_leaves_the_base_even_without_an_allowlist(path: str) -> None:
-    assert proxied(path, provider="")[1] == []
+async def test_no_path_leaves_the_base_even_without_an_allowlist(path: str) -> None:
+    assert (await proxied(path, provider=""))[1] == []
 
 
 @pytest.mark.parametrize(
@@ -124,25 +124,29 @@ def test_no_path_leaves_the_base_even_without_an_allowlist(path: str) -> None:
         OK + b"\r\n" + b"long" * 100,
     ],
 )
-def test_a_broken_backend_is_a_bad_gateway(reply: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_broken_backend_is_a_bad_gateway(
+    reply: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(metrics_proxy, "RESPONSE_BYTES_MAX", 300)
-    response, received = proxied(reply=reply)
+    response, received = await proxied(reply=reply)
     assert (response.status, len(received)) == (502, 1)
     assert b"secret" not in response.head + response.body
 
 
-def test_a_silent_backend_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_backend_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metrics_proxy, "TIMEOUT_S", 0.1)
-    assert proxied(reply=None)[0].status == 504
+    assert (await proxied(reply=None))[0].status == 504
 
 
-def test_the_error_of_a_query_and_a_large_result_are_passed_on() -> None:
-    assert proxied(reply=b"HTTP/1.1 422 No\r\n" + JSON + b"\r\n{}")[0].status == 422
-    assert len(proxied(reply=OK + b"\r\n" + bytes(2 << 20))[0].body) == 2 << 20
+async def test_the_error_of_a_query_and_a_large_result_are_passed_on() -> None:
+    assert (await proxied(reply=b"HTTP/1.1 422 No\r\n" + JSON + b"\r\n{}"))[0].status == 422
+    assert len((await proxied(reply=OK + b"\r\n" + bytes(2 << 20)))[0].body) == 2 << 20
 
 
-def test_the_backend_cannot_serve_a_page_or_set_a_cookie() -> None:
-    head = proxied(reply=OK + b"Content-Type: text/html\r\nSet-Cookie: a=b\r\n\r\n<p>")[0].head
+async def test_the_backend_cannot_serve_a_page_or_set_a_cookie() -> None:
+    head = (await proxied(reply=OK + b"Content-Type: text/html\r\nSet-Cookie: a=b\r\n\r\n<p>"))[
+        0
+    ].head
     assert b"text/plain" in head
     assert b"nosniff" in head
     assert b"Cookie" not in head

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from types import SimpleNamespace
 from typing import Any
@@ -22,6 +21,7 @@ from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
+from tests.support.blocking import run_blocking
 from tests.support.http_asking import ask, get, make
 from tests.support.server_support import identity
 from tests.support.why_support import Datacenter, TwoDatacenters, to_api
@@ -54,7 +54,7 @@ def _authorize(rows: list[ixn.Intention], namespace: str = "default") -> bool:
         get=AsyncMock(return_value=(ixn.IndexedIntentionMatches(matches=[rows]), None))
     )
     connect = AgentConnect(identity("n"), cache, Mock(), AsyncMock(return_value=AllowAll()), Mock())
-    return asyncio.run(
+    return run_blocking(
         connect.authorize("api", f"spiffe://a.consul/ns/{namespace}/dc/dc1/svc/web", "")
     )[0]
 
@@ -72,7 +72,7 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     agent.answers[methods.INTENTION_MATCH] = mesh.dc1.fixed[methods.INTENTION_MATCH] = matches
     agent.answers[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
     proxy = InboundListener("api", Mock(), Mock(), Metrics())
-    asyncio.run(
+    run_blocking(
         proxy.take_intentions(
             json.loads(get(api, "/v1/connect/intentions/match?by=destination&name=api").body)
         )
@@ -108,27 +108,22 @@ def test_another_namespace_does_not_pass_a_denial() -> None:
 
 
 @pytest.mark.parametrize("condition", CONDITIONS)
-def test_such_an_intention_cannot_be_written(condition: dict[str, Any]) -> None:
+async def test_such_an_intention_cannot_be_written(condition: dict[str, Any]) -> None:
     with pytest.raises(ixn.InvalidIntentionError, match="not supported"):
         Datacenter("dc1").call(
             methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=_row(**condition))
         )
     assert (
-        asyncio.run(
-            ask(make()[0], "POST", "/v1/connect/intentions", json.dumps(WEB | condition))
-        ).status
-        == 400
-    )
+        await ask(make()[0], "POST", "/v1/connect/intentions", json.dumps(WEB | condition))
+    ).status == 400
 
 
 @pytest.mark.parametrize("condition", CONDITIONS)
-def test_a_replicated_row_keeps_its_condition(condition: dict[str, Any]) -> None:
+async def test_a_replicated_row_keeps_its_condition(condition: dict[str, Any]) -> None:
     server = Datacenter("dc1")
     server.intend("*", "api", "deny")
     row = _row(ID="11111111-1111-1111-1111-111111111111", **condition)
-    asyncio.run(
-        server.apply(MessageType.INTENTION, ixn.IntentionRequest(op="update", intention=row))
-    )
+    await server.apply(MessageType.INTENTION, ixn.IntentionRequest(op="update", intention=row))
     check = m.IntentionQueryCheck("default", "web", "default", "api", "consul")
     assert not server.call(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check)).allowed
 

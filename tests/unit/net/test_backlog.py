@@ -6,13 +6,9 @@ import asyncio
 import socket
 import ssl
 import struct
-from collections.abc import Callable
 from functools import partial
 from itertools import accumulate, pairwise
-from typing import Any
 
-import pytest
-import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
 from typing_extensions import override
@@ -25,58 +21,51 @@ from proconsul.net.tls import TlsStream
 from proconsul.runtime.clients import client as current_client
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.testing.waiting import until
+from tests.support.event_loops import on_both_loops
 from tests.support.memory_stream import memory_pair
 
 
-def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> None:
+async def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> None:
     order: list[str] = []
+    scheduler = running_scheduler()
+    scheduler.clock = lambda: len(order)
 
-    async def run() -> None:
-        scheduler = running_scheduler()
-        scheduler.clock = lambda: len(order)
+    def serve(host: str) -> None:
+        order.append(host)
 
-        def serve(host: str) -> None:
-            order.append(host)
-
-        for host in [f"busy{number}" for number in range(20)] * 5:
-            scheduler.defer(partial(serve, host), host)
-        while len(order) < 45:  # noqa: ASYNC110 - one is served in each turn
-            await asyncio.sleep(0)
-        order.clear()
-        scheduler.defer(partial(serve, "honest"), "honest")
-        await until(lambda: not scheduler._flows)
-
-    asyncio.run(run())
+    for host in [f"busy{number}" for number in range(20)] * 5:
+        scheduler.defer(partial(serve, host), host)
+    while len(order) < 45:  # noqa: ASYNC110 - one is served in each turn
+        await asyncio.sleep(0)
+    order.clear()
+    scheduler.defer(partial(serve, "honest"), "honest")
+    await until(lambda: not scheduler._flows)
     assert order.index("honest") <= 1
 
 
-def chunks(reads: list[bytes]) -> list[bytes]:
+async def chunks(reads: list[bytes]) -> list[bytes]:
     """Returns what a TLS stream gets if each read is handled before the next one comes."""
-
-    async def run() -> list[bytes]:  # noqa: ASYNC124 - streams need a running loop
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls, backlog, found = TlsStream(memory_pair()[0], context, server_side=True), Backlog(), []
-        for data in reads:
-            backlog.append(data)
-            while backlog.size:
-                found.append(backlog.take(tls))
-        return found
-
-    return asyncio.run(run())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls, backlog, found = TlsStream(memory_pair()[0], context, server_side=True), Backlog(), []
+    for data in reads:
+        backlog.append(data)
+        while backlog.size:
+            found.append(backlog.take(tls))
+    return found
 
 
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=8), st.integers(1, 700))
-def test_no_chunk_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
+async def test_no_chunk_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
     records = [b"\x17\x03\x03" + size.to_bytes(2, "big") + bytes(size) for size in sizes]
     data = b"".join(records)
-    found = chunks([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
+    found = await chunks([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
     assert b"".join(found) == data
     ends = set(accumulate(map(len, records))) | set(range(read_bytes, len(data), read_bytes))
     assert set(accumulate(map(len, found))) == ends
 
 
-def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_chunk() -> None:
-    assert max(map(len, chunks([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
+async def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_chunk() -> None:
+    assert max(map(len, await chunks([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
 
 
 class SlowReceiver:
@@ -102,10 +91,8 @@ class SlowReceiver:
         """Of no interest."""
 
 
-@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(
-    loop: Callable[..., Any],
-) -> None:
+@on_both_loops
+async def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last() -> None:
     receiver, counts = SlowReceiver(), [0]
 
     async def handle(stream: TcpStream) -> None:
@@ -113,26 +100,23 @@ def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(
         stream.attach(receiver)
         await asyncio.Event().wait()
 
-    async def run() -> None:
-        running_scheduler().clock = lambda: receiver.now
-        server = TcpServer(handle)
-        await server.start("127.0.0.1", 0)
-        client = await connect(server.address, asyncio.get_running_loop().time() + 30)
-        await client.write(bytes(range(100)))
-        await client.write_eof()
-        async with asyncio.timeout(30):
-            while None not in receiver.received:
-                await asyncio.sleep(0)
-                counts.append(len(receiver.received))
-        client.abort()
-        await server.aclose()
-
-    loop(run())
+    running_scheduler().clock = lambda: receiver.now
+    server = TcpServer(handle)
+    await server.start("127.0.0.1", 0)
+    client = await connect(server.address, asyncio.get_running_loop().time() + 30)
+    await client.write(bytes(range(100)))
+    await client.write_eof()
+    async with asyncio.timeout(30):
+        while None not in receiver.received:
+            await asyncio.sleep(0)
+            counts.append(len(receiver.received))
+    client.abort()
+    await server.aclose()
     assert receiver.received == [*(bytes((byte,)) for byte in range(100)), None]
     assert max(later - earlier for earlier, later in pairwise(counts)) <= 3  # new, queued, old
 
 
-def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
+async def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
     """Sends ten bytes to each receiver, whose connection was opened for a client of its own."""
 
     async def attached(listener: socket.socket, receiver: SlowReceiver) -> TcpStream:
@@ -141,32 +125,27 @@ def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
         stream.attach(receiver)
         return stream
 
-    async def run() -> None:
-        running_scheduler().clock = lambda: sum(receiver.now for receiver in receivers)
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            streams = await asyncio.gather(*(attached(listener, r) for r in receivers))
-            for _ in streams:
-                with listener.accept()[0] as peer:
-                    peer.setsockopt(
-                        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0)
-                    )
-                    peer.send(b"0123456789")
-        await until(lambda: all(len(receiver.received) >= 10 for receiver in receivers))
-        for stream in streams:
-            stream.abort()
-
-    uvloop.run(run())
+    running_scheduler().clock = lambda: sum(receiver.now for receiver in receivers)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        streams = await asyncio.gather(*(attached(listener, r) for r in receivers))
+        for _ in streams:
+            with listener.accept()[0] as peer:
+                peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+                peer.send(b"0123456789")
+    await until(lambda: all(len(receiver.received) >= 10 for receiver in receivers))
+    for stream in streams:
+        stream.abort()
 
 
-def test_a_reset_does_not_overtake_bytes_that_wait() -> None:
+async def test_a_reset_does_not_overtake_bytes_that_wait() -> None:
     receiver = SlowReceiver()
-    received_while_busy([receiver], resets=True)
+    await received_while_busy([receiver], resets=True)
     assert receiver.received[:10] == [b"%d" % digit for digit in range(10)]
 
 
-def test_bytes_that_waited_are_handled_in_the_context_of_their_own_connection() -> None:
+async def test_bytes_that_waited_are_handled_in_the_context_of_their_own_connection() -> None:
     receivers = [SlowReceiver(), SlowReceiver()]
-    received_while_busy(receivers, resets=False)
+    await received_while_busy(receivers, resets=False)
     assert [receiver.clients for receiver in receivers] == [{receiver} for receiver in receivers]
 
 
@@ -179,26 +158,26 @@ async def detached_stream() -> TcpStream:
     return stream
 
 
-def test_resets_beyond_the_time_of_a_loop_iteration_are_reported_in_later_loop_iterations() -> None:
+async def test_resets_beyond_the_time_of_a_loop_iteration_are_reported_in_later_loop_iterations() -> (
+    None
+):
     lost: list[TcpStream] = []
-
-    async def run() -> list[int]:
-        running_scheduler().clock = lambda: len(lost)
-        streams = [await detached_stream() for _ in range(20)]
-        for stream in streams:
-            stream.on_lost = partial(lost.append, stream)
-            stream.connection_lost(ConnectionResetError())
-        counts = [0, len(lost)]
-        async with asyncio.timeout(30):
-            while len(lost) < len(streams):
-                await asyncio.sleep(0)
-                counts.append(len(lost))
-        return [later - earlier for earlier, later in pairwise(counts)]
-
-    assert max(asyncio.run(run())) <= 2  # one as a new flow, one as an old one
+    running_scheduler().clock = lambda: len(lost)
+    streams = [await detached_stream() for _ in range(20)]
+    for stream in streams:
+        stream.on_lost = partial(lost.append, stream)
+        stream.connection_lost(ConnectionResetError())
+    counts = [0, len(lost)]
+    async with asyncio.timeout(30):
+        while len(lost) < len(streams):
+            await asyncio.sleep(0)
+            counts.append(len(lost))
+    assert (
+        max([later - earlier for earlier, later in pairwise(counts)]) <= 2
+    )  # one as a new flow, one as an old one
 
 
-def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
+async def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
     errors: list[StreamError] = []
 
     class Receiver(SlowReceiver):
@@ -206,13 +185,10 @@ def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
         def connection_lost(self, error: StreamError) -> None:
             errors.append(error)
 
-    async def run() -> None:
-        stream, scheduler = await detached_stream(), running_scheduler()
-        scheduler.has_time()
-        scheduler.spend(1.0)
-        stream.connection_lost(ConnectionResetError("reset by peer"))
-        stream.attach(Receiver())
-        await until(lambda: not scheduler._flows)
-
-    asyncio.run(run())
+    stream, scheduler = await detached_stream(), running_scheduler()
+    scheduler.has_time()
+    scheduler.spend(1.0)
+    stream.connection_lost(ConnectionResetError("reset by peer"))
+    stream.attach(Receiver())
+    await until(lambda: not scheduler._flows)
     assert [str(error).rpartition(": ")[2] for error in errors] == ["reset by peer"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import weakref
 
 import pytest
@@ -15,7 +14,7 @@ class _Message:
     """Stands for megabytes that a reader has gathered."""
 
 
-def test_an_error_that_stays_with_the_stream_does_not_keep_what_its_reader_held() -> None:
+async def test_an_error_that_stays_with_the_stream_does_not_keep_what_its_reader_held() -> None:
     buffer = ReceiveBuffer()
     held: list[weakref.ref[_Message]] = []
 
@@ -34,12 +33,9 @@ def test_an_error_that_stays_with_the_stream_does_not_keep_what_its_reader_held(
         except StreamError:
             return
 
-    async def main() -> None:
-        buffer.fail(StreamError("session shutdown: EOF"), discard=False)
-        await reader()
-        await careless()
-
-    asyncio.run(main())
+    buffer.fail(StreamError("session shutdown: EOF"), discard=False)
+    await reader()
+    await careless()
     assert [ref() for ref in held] == [None, None]
 
 

@@ -6,12 +6,12 @@ import asyncio
 import socket
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-import uvloop
 
 from proconsul.net import dns_server
 from proconsul.net.dns_exchange import exchange
@@ -26,28 +26,24 @@ def echo(data: bytes, source: str, tcp: bool) -> bytes:
     return data[:12] + f"{source} {tcp}".encode()
 
 
-def serve(
+@asynccontextmanager
+async def serving(
     handler: Callable[..., Any],
-    client: Callable[[int, DnsListener], Awaitable[None]],
     host: str = "127.0.0.1",
-) -> None:
+) -> AsyncIterator[tuple[int, DnsListener]]:
     """Run `client(port, listener)` beside a listener."""
-
-    async def run() -> None:
-        listener = DnsListener(handler)
-        port = await listener.listen(host, 0)
-        try:
-            async with asyncio.timeout(20):
-                await client(port, listener)
-        finally:
-            await listener.aclose()
-
-    uvloop.run(run())
+    listener = DnsListener(handler)
+    port = await listener.listen(host, 0)
+    try:
+        async with asyncio.timeout(20):
+            yield port, listener
+    finally:
+        await listener.aclose()
 
 
 @pytest.mark.parametrize("tcp", [False, True])
 @pytest.mark.parametrize("waits", [False, True])
-def test_questions_are_answered(tcp: bool, waits: bool) -> None:
+async def test_questions_are_answered(tcp: bool, waits: bool) -> None:
     def later(data: bytes, source: str, over_tcp: bool) -> Any:
         async def answer() -> bytes:
             await asyncio.sleep(0)
@@ -55,14 +51,12 @@ def test_questions_are_answered(tcp: bool, waits: bool) -> None:
 
         return answer() if waits else echo(data, source, over_tcp)
 
-    async def client(port: int, _listener: DnsListener) -> None:
+    async with serving(later) as (port, _):
         answer = await exchange(QUESTION, ("127.0.0.1", port), tcp, 5.0)
         assert answer == QUESTION[:12] + f"127.0.0.1 {tcp}".encode()
 
-    serve(later, client)
 
-
-def test_a_stream_has_its_questions_answered_in_order_and_not_without_end() -> None:
+async def test_a_stream_has_its_questions_answered_in_order_and_not_without_end() -> None:
     def handler(data: bytes, _source: str, _tcp: bool) -> Any:
         async def slow() -> bytes:
             await asyncio.sleep(0.005)
@@ -70,7 +64,7 @@ def test_a_stream_has_its_questions_answered_in_order_and_not_without_end() -> N
 
         return slow() if data[13] % 2 else data
 
-    async def client(port: int, _listener: DnsListener) -> None:
+    async with serving(handler) as (port, _):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         sent = [bytes(12) + bytes((0, n)) for n in range(140)]
         writer.write(b"".join(len(one).to_bytes(2, "big") + one for one in sent))
@@ -80,10 +74,8 @@ def test_a_stream_has_its_questions_answered_in_order_and_not_without_end() -> N
         assert answers == sent[: dns_server.STREAM_QUERIES_MAX]
         writer.close()
 
-    serve(handler, client)
 
-
-def test_questions_of_many_streams_share_the_time_of_a_loop_iteration() -> None:
+async def test_questions_of_many_streams_share_the_time_of_a_loop_iteration() -> None:
     """Each stream had a slice of its own: 256 of them kept the loop for half a second."""
     answered = 0
 
@@ -95,7 +87,7 @@ def test_questions_of_many_streams_share_the_time_of_a_loop_iteration() -> None:
             pass
         return data
 
-    async def client(_port: int, listener: DnsListener) -> None:
+    async with serving(slow) as (_, listener):
         streams = [dns_server._Stream(listener) for _ in range(30)]
         for stream in streams:
             stream.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
@@ -107,17 +99,15 @@ def test_questions_of_many_streams_share_the_time_of_a_loop_iteration() -> None:
         for stream in streams:
             stream.connection_lost(None)
 
-    serve(slow, client)
 
-
-def test_a_stream_is_read_only_as_fast_as_its_questions_are_answered() -> None:
+async def test_a_stream_is_read_only_as_fast_as_its_questions_are_answered() -> None:
     question = (60_000).to_bytes(2, "big") + bytes(60_000)
 
     def slow(_data: bytes, _source: str, _tcp: bool) -> bytes:
         time.sleep(0.001)
         return b""
 
-    async def client(port: int, listener: DnsListener) -> None:
+    async with serving(slow) as (port, listener):
         writers = [(await asyncio.open_connection("127.0.0.1", port))[1] for _ in range(10)]
         for writer in writers:
             writer.write(question * dns_server.STREAM_QUERIES_MAX)
@@ -129,14 +119,11 @@ def test_a_stream_is_read_only_as_fast_as_its_questions_are_answered() -> None:
         for writer in writers:
             writer.close()
 
-    serve(slow, client)
 
-
-def test_streams_that_say_nothing_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_streams_that_say_nothing_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dns_server, "FIRST_S", 0.05)
     monkeypatch.setattr(dns_server, "IDLE_S", 0.05)
-
-    async def client(port: int, listener: DnsListener) -> None:
+    async with serving(echo) as (port, listener):
         for first in (b"", b"\0", len(QUESTION).to_bytes(2, "big") + QUESTION):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(first)
@@ -148,13 +135,10 @@ def test_streams_that_say_nothing_are_closed(monkeypatch: pytest.MonkeyPatch) ->
         assert not listener.open
         assert not listener.streams
 
-    serve(echo, client)
 
-
-def test_one_client_opens_only_so_many_streams(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_client_opens_only_so_many_streams(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dns_server, "STREAMS_PER_CLIENT_MAX", 2)
-
-    async def client(port: int, listener: DnsListener) -> None:
+    async with serving(echo) as (port, listener):
         kept = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]
         await until(lambda: len(listener.open) == 2)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -163,10 +147,8 @@ def test_one_client_opens_only_so_many_streams(monkeypatch: pytest.MonkeyPatch) 
         for _, one in (*kept, (reader, writer)):
             one.close()
 
-    serve(echo, client)
 
-
-def test_datagrams_beyond_what_may_wait_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_datagrams_beyond_what_may_wait_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dns_server, "TASKS_MAX", 1)
     hold = asyncio.Event()
 
@@ -177,7 +159,7 @@ def test_datagrams_beyond_what_may_wait_are_dropped(monkeypatch: pytest.MonkeyPa
 
         return wait()
 
-    async def client(port: int, listener: DnsListener) -> None:
+    async with serving(handler) as (port, listener):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
             sock.connect(("127.0.0.1", port))
@@ -187,12 +169,10 @@ def test_datagrams_beyond_what_may_wait_are_dropped(monkeypatch: pytest.MonkeyPa
             hold.set()
             assert await asyncio.get_running_loop().sock_recv(sock, 100) == QUESTION
 
-    serve(handler, client)
-
 
 @pytest.mark.skipif(sys.platform != "linux", reason="IP_PKTINFO, 127.0.0.0/8")
-def test_answers_leave_from_the_address_that_was_asked() -> None:
-    async def client(port: int, _listener: DnsListener) -> None:
+async def test_answers_leave_from_the_address_that_was_asked() -> None:
+    async with serving(echo, "0.0.0.0") as (port, _):
         # A connected socket drops what comes from elsewhere: by route it would be 127.0.0.1
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
@@ -202,28 +182,21 @@ def test_answers_leave_from_the_address_that_was_asked() -> None:
             answer = await asyncio.get_running_loop().sock_recv(sock, 100)
             assert answer.endswith(b"127.0.0.1 False")
 
-    serve(echo, client, "0.0.0.0")
+
+async def test_a_taken_port_is_refused_for_both() -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
+        taken.bind(("127.0.0.1", 0))
+        listener = DnsListener(echo)
+        with pytest.raises(OSError, match="in use"):
+            await listener.listen("127.0.0.1", taken.getsockname()[1])
+        await listener.aclose()
 
 
-def test_a_taken_port_is_refused_for_both() -> None:
-    async def run() -> None:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
-            taken.bind(("127.0.0.1", 0))
-            listener = DnsListener(echo)
-            with pytest.raises(OSError, match="in use"):
-                await listener.listen("127.0.0.1", taken.getsockname()[1])
-            await listener.aclose()
-
-    uvloop.run(run())
-
-
-def test_exchanges_that_fail() -> None:
-    async def client(port: int, _listener: DnsListener) -> None:
+async def test_exchanges_that_fail() -> None:
+    async with serving(lambda data, *_: b"\0\0" + data[2:]) as (port, _):
         for tcp in (False, True):
             with pytest.raises((TimeoutError, ConnectionResetError)):
                 await exchange(QUESTION, ("127.0.0.1", port), tcp, 0.1)
-
-    serve(lambda data, *_: b"\0\0" + data[2:], client)
 
 
 def test_addresses_in_short() -> None:
@@ -231,7 +204,7 @@ def test_addresses_in_short() -> None:
     assert dns_server.plain_address("fe80::1%eth0") == "fe80::1"
 
 
-def test_one_client_cannot_have_all_questions_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_client_cannot_have_all_questions_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dns_server, "TASKS_PER_CLIENT_MAX", 3)
     askers = []
 
@@ -242,24 +215,22 @@ def test_one_client_cannot_have_all_questions_wait(monkeypatch: pytest.MonkeyPat
 
         return never()
 
-    async def client(port: int, listener: DnsListener) -> None:
+    async with serving(handler) as (port, listener):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             for _ in range(10):
                 sock.sendto(QUESTION, ("127.0.0.1", port))
             await until(lambda: listener.dropped == 7)
         await until(lambda: askers == ["127.0.0.1"] * 3)
 
-    serve(handler, client)
-
 
 @pytest.mark.skipif(sys.platform != "linux", reason="127.0.0.0/8")
-def test_a_question_overtakes_the_flood_of_another_client() -> None:
+async def test_a_question_overtakes_the_flood_of_another_client() -> None:
     askers: list[str] = []
 
     def handler(_data: bytes, source: str, _tcp: bool) -> None:
         askers.append(source)  # by the clock below, this takes longer than a slice
 
-    async def client(port: int, _listener: DnsListener) -> None:
+    async with serving(handler) as (port, _):
         running_scheduler().clock = lambda: len(askers)
         for host, count in (("127.0.0.66", 100), ("127.0.0.1", 1)):
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -268,5 +239,3 @@ def test_a_question_overtakes_the_flood_of_another_client() -> None:
                     sock.sendto(QUESTION, ("127.0.0.1", port))
         await until(lambda: len(askers) == 101)
         assert askers.index("127.0.0.1") < 6
-
-    serve(handler, client)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
-import uvloop
 
 from proconsul.net.stream import EndOfStream, PushStream, Receiver, Stream, StreamError
 from proconsul.net.tcp import TcpStream, connect
@@ -19,6 +20,9 @@ from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.certs import TestAuthority
 from tests.support.memory_stream import memory_pair
+
+pytestmark = pytest.mark.deadline(20)
+
 
 Pair = tuple[PushStream, PushStream]
 
@@ -91,32 +95,20 @@ KINDS = [memory, tcp, tls, yamux, yamux_over_tls]
 
 
 @pytest.fixture(params=KINDS, ids=lambda kind: kind.__name__)
-def check(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> Callable[[Callable[[PushStream, PushStream], Awaitable[None]]], None]:
-    """Run a test with a pair of the kind."""
-
-    def run(test: Callable[[PushStream, PushStream], Awaitable[None]]) -> None:
-        async def main() -> None:
-            async with asyncio.timeout(20), request.param(tmp_path) as (left, right):
-                await test(left, right)
-
-        uvloop.run(main())
-
-    return run
+def stream_pair(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+    """Returns a function that opens a connected pair of each kind, as a context manager."""
+    return partial(request.param, tmp_path)
 
 
-def test_is_a_stream(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_is_a_stream(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         assert isinstance(left, Stream)
         assert isinstance(right, PushStream)
         assert left.peer.address[0] != ""
 
-    check(test)
 
-
-def test_bytes_arrive_in_order_both_ways(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_bytes_arrive_in_order_both_ways(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         await left.write(b"abc")
         await left.write(b"def")
         assert await right.read_exactly(6) == b"abcdef"
@@ -124,21 +116,17 @@ def test_bytes_arrive_in_order_both_ways(check) -> None:
         assert await left.read_exactly(2) == b"xy"
         assert await left.read(100) == b"z"
 
-    check(test)
 
-
-def test_read_gives_no_more_than_its_limit(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_read_gives_no_more_than_its_limit(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         await left.write(b"0123456789")
         assert len(await right.read(1)) == 1
         assert len(await right.read_exactly(3)) == 3
         assert await right.read_exactly(6) == b"456789"
 
-    check(test)
 
-
-def test_half_close_lets_the_other_direction_go_on(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_half_close_lets_the_other_direction_go_on(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         await left.write(b"request")
         await left.write_eof()
         assert await right.read_exactly(7) == b"request"
@@ -149,30 +137,24 @@ def test_half_close_lets_the_other_direction_go_on(check) -> None:
         await right.write_eof()
         assert await left.read() == b""
 
-    check(test)
 
-
-def test_writing_after_eof_is_an_error(check) -> None:
-    async def test(left: PushStream, _right: PushStream) -> None:
+async def test_writing_after_eof_is_an_error(stream_pair: Any) -> None:
+    async with stream_pair() as (left, _):
         await left.write_eof()
         with pytest.raises(StreamError):
             await left.write(b"more")
 
-    check(test)
 
-
-def test_read_exactly_notices_an_early_end(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_read_exactly_notices_an_early_end(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         await left.write(b"ab")
         await left.write_eof()
         with pytest.raises(EndOfStream):
             await right.read_exactly(3)
 
-    check(test)
 
-
-def test_a_writer_waits_for_a_slow_reader_and_nothing_is_lost(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_a_writer_waits_for_a_slow_reader_and_nothing_is_lost(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         block = bytes(range(256)) * 256
         count = 200
         written = 0
@@ -193,11 +175,9 @@ def test_a_writer_waits_for_a_slow_reader_and_nothing_is_lost(check) -> None:
                 received += chunk
         assert bytes(received) == block * count
 
-    check(test)
 
-
-def test_close_is_seen_by_the_peer_and_idempotent(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_close_is_seen_by_the_peer_and_idempotent(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         await left.write(b"last words")
         await left.aclose()
         await left.aclose()
@@ -209,22 +189,18 @@ def test_close_is_seen_by_the_peer_and_idempotent(check) -> None:
         with pytest.raises(StreamError):
             await left.write(b"x")
 
-    check(test)
 
-
-def test_close_wakes_a_local_reader(check) -> None:
-    async def test(left: PushStream, _right: PushStream) -> None:
+async def test_close_wakes_a_local_reader(stream_pair: Any) -> None:
+    async with stream_pair() as (left, _):
         reader = asyncio.ensure_future(left.read())
         await asyncio.sleep(0)
         await left.aclose()
         with pytest.raises(StreamError):
             await reader
 
-    check(test)
 
-
-def test_abort_breaks_the_peer(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_abort_breaks_the_peer(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         left.abort()
         left.abort()
         try:
@@ -232,11 +208,9 @@ def test_abort_breaks_the_peer(check) -> None:
         except StreamError:
             pass
 
-    check(test)
 
-
-def test_a_cancelled_read_loses_nothing(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_a_cancelled_read_loses_nothing(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         reader = asyncio.ensure_future(right.read())
         await asyncio.sleep(0.01)
         reader.cancel()
@@ -245,17 +219,13 @@ def test_a_cancelled_read_loses_nothing(check) -> None:
         await left.write(b"kept")
         assert await right.read_exactly(4) == b"kept"
 
-    check(test)
 
-
-def test_end_is_reported_without_a_reader(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_end_is_reported_without_a_reader(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         ended = asyncio.Event()
         right.on_end(ended.set)
         await left.aclose()
         await ended.wait()
-
-    check(test)
 
 
 class Recorder(Receiver):
@@ -273,8 +243,8 @@ class Recorder(Receiver):
         self.ended.set()
 
 
-def test_a_receiver_gets_what_was_buffered_and_what_follows(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_a_receiver_gets_what_was_buffered_and_what_follows(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         await left.write(b"early")
         assert await right.read_exactly(1) == b"e"
         recorder = Recorder()
@@ -284,11 +254,11 @@ def test_a_receiver_gets_what_was_buffered_and_what_follows(check) -> None:
         await recorder.ended.wait()
         assert bytes(recorder.data) == b"arlylate"
 
-    check(test)
 
-
-def test_handled_bytes_do_not_wake_the_reader_and_never_overtake_others(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_handled_bytes_do_not_wake_the_reader_and_never_overtake_others(
+    stream_pair: Any,
+) -> None:
+    async with stream_pair() as (left, right):
         offered: asyncio.Queue[bytes] = asyncio.Queue()
 
         def handle(data: bytes) -> bool:
@@ -305,15 +275,11 @@ def test_handled_bytes_do_not_wake_the_reader_and_never_overtake_others(check) -
         assert await reading + await right.read_exactly(10) == b"differentshort"
         assert offered.empty()
 
-    check(test)
 
-
-def test_an_error_of_the_handler_is_raised_in_the_reader(check) -> None:
-    async def test(left: PushStream, right: PushStream) -> None:
+async def test_an_error_of_the_handler_is_raised_in_the_reader(stream_pair: Any) -> None:
+    async with stream_pair() as (left, right):
         reading = asyncio.create_task(right.read_unhandled(lambda data: bool(int(data)), 100))
         await asyncio.sleep(0)
         await left.write(b"not a number")
         with pytest.raises(ValueError, match="not a number"):
             await reading
-
-    check(test)

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 from msgspec.structs import replace
 
 from proconsul.net import tls_config
@@ -29,6 +28,9 @@ from proconsul.net.tls_errors import (
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ConfigError
 from tests.support.memory_stream import memory_pair
+
+pytestmark = pytest.mark.deadline(20)
+
 
 ALPN = ("consul/raft", "consul/rpc-multi")
 
@@ -101,166 +103,121 @@ def authority(tmp_path: Path) -> TestAuthority:
     return TestAuthority(tmp_path)
 
 
-def run(test: Callable[[], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(20):
-            await test()
-
-    uvloop.run(main())
-
-
-def test_both_sides_know_who_the_other_is(authority: TestAuthority) -> None:
-    async def test() -> None:
-        one, two = authority.server("s1", "dc1"), authority.server("s2", "dc2")
-        client, server = await shake(contexts(one), contexts(two))
-        assert isinstance(client, TlsStream)
-        assert isinstance(server, TlsStream)
-        assert client.peer.dns_names[0] == "s1.server.dc1.consul"
-        assert server.peer.dns_names == ("s2.server.dc2.consul", "server.dc2.consul", "localhost")
-        assert server.peer.server_name == "s1.server.dc1.consul"
-        assert client.peer.alpn == server.peer.alpn == "consul/rpc-multi"
-        assert client.peer.tls
-        assert len(server.peer.certificate_id) == 64
-        assert server.peer.certificate_id != client.peer.certificate_id
-
-    run(test)
+async def test_both_sides_know_who_the_other_is(authority: TestAuthority) -> None:
+    one, two = authority.server("s1", "dc1"), authority.server("s2", "dc2")
+    client, server = await shake(contexts(one), contexts(two))
+    assert isinstance(client, TlsStream)
+    assert isinstance(server, TlsStream)
+    assert client.peer.dns_names[0] == "s1.server.dc1.consul"
+    assert server.peer.dns_names == ("s2.server.dc2.consul", "server.dc2.consul", "localhost")
+    assert server.peer.server_name == "s1.server.dc1.consul"
+    assert client.peer.alpn == server.peer.alpn == "consul/rpc-multi"
+    assert client.peer.tls
+    assert len(server.peer.certificate_id) == 64
+    assert server.peer.certificate_id != client.peer.certificate_id
 
 
-def test_wrong_name_prints_needed_and_offered(authority: TestAuthority) -> None:
-    async def test() -> None:
-        files = authority.server("s1", "dc1")
-        client, _ = await shake(contexts(files), contexts(files), name="s9.server.dc1.consul")
-        assert isinstance(client, TlsNameError)
-        assert client.needed == "s9.server.dc1.consul"
-        assert "s1.server.dc1.consul" in client.offered
-        assert "s9.server.dc1.consul" in str(client)
-        assert "s1.server.dc1.consul" in str(client)
-
-    run(test)
+async def test_wrong_name_prints_needed_and_offered(authority: TestAuthority) -> None:
+    files = authority.server("s1", "dc1")
+    client, _ = await shake(contexts(files), contexts(files), name="s9.server.dc1.consul")
+    assert isinstance(client, TlsNameError)
+    assert client.needed == "s9.server.dc1.consul"
+    assert "s1.server.dc1.consul" in client.offered
+    assert "s9.server.dc1.consul" in str(client)
+    assert "s1.server.dc1.consul" in str(client)
 
 
-def test_servers_certificate_of_an_unknown_authority(
+async def test_servers_certificate_of_an_unknown_authority(
     authority: TestAuthority, tmp_path: Path
 ) -> None:
-    async def test() -> None:
-        foreign = TestAuthority(tmp_path, "other").server("s1", "dc1")
-        ours = contexts(authority.server("s2", "dc2"))
-        client, server = await shake(contexts(foreign), ours)
-        assert isinstance(client, TlsUnknownAuthorityError)
-        assert isinstance(server, TlsUnknownAuthorityError)
-
-    run(test)
+    foreign = TestAuthority(tmp_path, "other").server("s1", "dc1")
+    ours = contexts(authority.server("s2", "dc2"))
+    client, server = await shake(contexts(foreign), ours)
+    assert isinstance(client, TlsUnknownAuthorityError)
+    assert isinstance(server, TlsUnknownAuthorityError)
 
 
-def test_clients_certificate_of_an_unknown_authority(
+async def test_clients_certificate_of_an_unknown_authority(
     authority: TestAuthority, tmp_path: Path
 ) -> None:
-    async def test() -> None:
-        foreign = TestAuthority(tmp_path, "other").server("s2", "dc2")
-        server_contexts = contexts(authority.server("s1", "dc1"))
-        client, server = await shake(server_contexts, contexts(foreign, ca_file=authority.ca_file))
-        assert isinstance(server, TlsUnknownAuthorityError)
-        assert isinstance(await later(client), TlsUnknownAuthorityError)
-
-    run(test)
+    foreign = TestAuthority(tmp_path, "other").server("s2", "dc2")
+    server_contexts = contexts(authority.server("s1", "dc1"))
+    client, server = await shake(server_contexts, contexts(foreign, ca_file=authority.ca_file))
+    assert isinstance(server, TlsUnknownAuthorityError)
+    assert isinstance(await later(client), TlsUnknownAuthorityError)
 
 
-def test_expired(authority: TestAuthority) -> None:
-    async def test() -> None:
-        good, bad = authority.server("s2", "dc2"), authority.server("s1", "dc1", expired=True)
-        client, _ = await shake(contexts(bad), contexts(good))
-        assert isinstance(client, TlsExpiredError)
-        _, server = await shake(contexts(good), contexts(bad), name="s2.server.dc2.consul")
-        assert isinstance(server, TlsExpiredError)
-
-    run(test)
+async def test_expired(authority: TestAuthority) -> None:
+    good, bad = authority.server("s2", "dc2"), authority.server("s1", "dc1", expired=True)
+    client, _ = await shake(contexts(bad), contexts(good))
+    assert isinstance(client, TlsExpiredError)
+    _, server = await shake(contexts(good), contexts(bad), name="s2.server.dc2.consul")
+    assert isinstance(server, TlsExpiredError)
 
 
-def test_no_client_certificate(authority: TestAuthority) -> None:
-    async def test() -> None:
-        server_contexts = contexts(authority.server("s1", "dc1"))
-        bare = TlsContexts(TlsConfig(ca_file=authority.ca_file))
-        client, server = await shake(server_contexts, bare)
-        assert isinstance(server, TlsClientCertificateError)
-        assert isinstance(await later(client), TlsClientCertificateError)
-
-    run(test)
+async def test_no_client_certificate(authority: TestAuthority) -> None:
+    server_contexts = contexts(authority.server("s1", "dc1"))
+    bare = TlsContexts(TlsConfig(ca_file=authority.ca_file))
+    client, server = await shake(server_contexts, bare)
+    assert isinstance(server, TlsClientCertificateError)
+    assert isinstance(await later(client), TlsClientCertificateError)
 
 
-def test_no_common_application_protocol(authority: TestAuthority) -> None:
-    async def test() -> None:
-        both = contexts(authority.server("s1", "dc1"))
-        client, server = await shake(both, both, alpn="consul/unknown")
-        assert isinstance(client, TlsAlpnError)
-        assert isinstance(server, TlsAlpnError)
-
-    run(test)
+async def test_no_common_application_protocol(authority: TestAuthority) -> None:
+    both = contexts(authority.server("s1", "dc1"))
+    client, server = await shake(both, both, alpn="consul/unknown")
+    assert isinstance(client, TlsAlpnError)
+    assert isinstance(server, TlsAlpnError)
 
 
-def test_end_before_server_hello(authority: TestAuthority) -> None:
-    async def test() -> None:
-        near, far = memory_pair()
-        await far.write_eof()
-        context = contexts(authority.server("s1", "dc1")).client()
-        with pytest.raises(TlsEofError) as raised:
-            await client_handshake(
-                near, context, deadline=asyncio.get_running_loop().time() + 5, server_name="a.b"
-            )
-        assert raised.value.before_server_hello
-
-    run(test)
+async def test_end_before_server_hello(authority: TestAuthority) -> None:
+    near, far = memory_pair()
+    await far.write_eof()
+    context = contexts(authority.server("s1", "dc1")).client()
+    with pytest.raises(TlsEofError) as raised:
+        await client_handshake(
+            near, context, deadline=asyncio.get_running_loop().time() + 5, server_name="a.b"
+        )
+    assert raised.value.before_server_hello
 
 
-def test_a_peer_that_says_nothing_times_out(authority: TestAuthority) -> None:
-    async def test() -> None:
-        near, _far = memory_pair()
-        context = contexts(authority.server("s1", "dc1")).client()
-        with pytest.raises(TlsTimeoutError):
-            await client_handshake(near, context, deadline=asyncio.get_running_loop().time() + 0.05)
-
-    run(test)
+async def test_a_peer_that_says_nothing_times_out(authority: TestAuthority) -> None:
+    near, _far = memory_pair()
+    context = contexts(authority.server("s1", "dc1")).client()
+    with pytest.raises(TlsTimeoutError):
+        await client_handshake(near, context, deadline=asyncio.get_running_loop().time() + 0.05)
 
 
-def test_a_peer_that_speaks_something_else(authority: TestAuthority) -> None:
-    async def test() -> None:
-        near, far = memory_pair()
-        await far.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-        context = contexts(authority.server("s1", "dc1")).client()
-        with pytest.raises(TlsProtocolError):
-            await client_handshake(near, context, deadline=asyncio.get_running_loop().time() + 5)
-
-    run(test)
+async def test_a_peer_that_speaks_something_else(authority: TestAuthority) -> None:
+    near, far = memory_pair()
+    await far.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+    context = contexts(authority.server("s1", "dc1")).client()
+    with pytest.raises(TlsProtocolError):
+        await client_handshake(near, context, deadline=asyncio.get_running_loop().time() + 5)
 
 
-def test_an_end_without_close_notify_is_an_error(authority: TestAuthority) -> None:
-    async def test() -> None:
-        files = authority.server("s1", "dc1")
-        client, server = await shake(contexts(files), contexts(files))
-        assert isinstance(client, TlsStream)
-        assert isinstance(server, TlsStream)
-        await client.write(b"half a mess")
-        await client._lower.write_eof()
-        assert await server.read() == b"half a mess"
-        with pytest.raises(TlsEofError):
-            await server.read()
-
-    run(test)
+async def test_an_end_without_close_notify_is_an_error(authority: TestAuthority) -> None:
+    files = authority.server("s1", "dc1")
+    client, server = await shake(contexts(files), contexts(files))
+    assert isinstance(client, TlsStream)
+    assert isinstance(server, TlsStream)
+    await client.write(b"half a mess")
+    await client._lower.write_eof()
+    assert await server.read() == b"half a mess"
+    with pytest.raises(TlsEofError):
+        await server.read()
 
 
-def test_certificates_in_memory(authority: TestAuthority) -> None:
+async def test_certificates_in_memory(authority: TestAuthority) -> None:
     files = authority.server("s1", "dc1")
     config = TlsConfig(
         ca_pems=(Path(files.ca).read_text(),),
         cert_pem=Path(files.certificate).read_text(),
         key_pem=Path(files.key).read_text(),
     )
-
-    async def test() -> None:
-        assert "PRIVATE" not in repr(config)
-        client, _ = await shake(TlsContexts(config), contexts(files))
-        assert isinstance(client, TlsStream)
-
-    run(test)
+    assert "PRIVATE" not in repr(config)
+    client, _ = await shake(TlsContexts(config), contexts(files))
+    assert isinstance(client, TlsStream)
 
 
 @pytest.mark.parametrize(
@@ -280,28 +237,25 @@ def test_bad_settings_are_explained(
         contexts(files, **settings)
 
 
-def test_replaced_files_are_shown_from_the_reload_on(authority: TestAuthority) -> None:
+async def test_replaced_files_are_shown_from_the_reload_on(authority: TestAuthority) -> None:
     old, new = authority.server("s1", "dc1"), authority.server("s2", "dc1")
     before, after = Path(old.certificate).read_text(), Path(new.certificate).read_text()
     known, dialler = contexts(old), contexts(new)
 
-    def is_shown(pem: str) -> bool:
-        async def test() -> None:
-            client, _ = await shake(known, dialler, name="server.dc1.consul")
-            assert isinstance(client, TlsStream)
-            assert client._ssl.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(pem)
-
-        run(test)
+    async def is_shown(pem: str) -> bool:
+        client, _ = await shake(known, dialler, name="server.dc1.consul")
+        assert isinstance(client, TlsStream)
+        assert client._ssl.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(pem)
         return known.certificate_pem == pem
 
     Path(old.certificate).write_text(after)  # half of the pair: not yet of any use
-    assert is_shown(before)
+    assert await is_shown(before)
     with pytest.raises(ConfigError, match="cannot use cert_file"):
         known.reload(known.config)
-    assert is_shown(before)
+    assert await is_shown(before)
     Path(old.key).write_text(Path(new.key).read_text())
     known.reload(known.config)
-    assert is_shown(after)
+    assert await is_shown(after)
 
 
 @pytest.mark.parametrize(
@@ -335,7 +289,7 @@ def test_another_ones_key_is_named_as_such(authority: TestAuthority) -> None:
 
 
 @pytest.mark.parametrize("name", ["other", "ca"])
-def test_certificates_of_both_cas_are_accepted_while_one_replaces_the_other(
+async def test_certificates_of_both_cas_are_accepted_while_one_replaces_the_other(
     authority: TestAuthority, tmp_path: Path, name: str
 ) -> None:
     (tmp_path / "new").mkdir()
@@ -345,11 +299,7 @@ def test_certificates_of_both_cas_are_accepted_while_one_replaces_the_other(
     old, new = (
         contexts(one.server("s1", "dc1"), ca_file=str(both)) for one in (authority, successor)
     )
-
-    async def test() -> list[object]:
-        return [*await shake(old, new), *await shake(new, old)]
-
-    ends = asyncio.run(test())
+    ends = [*await shake(old, new), *await shake(new, old)]
     if name == "other":
         assert all(isinstance(end, TlsStream) for end in ends), ends
     else:  # OpenSSL looks for issuers by name, and these have no key identifiers
@@ -366,18 +316,15 @@ def test_a_working_certificate_is_not_replaced_by_one_that_has_ended(
     assert known.certificate_pem == Path(files.certificate).read_text()
 
 
-def test_reload_changes_what_is_verified(authority: TestAuthority, tmp_path: Path) -> None:
-    async def test() -> None:
-        other = TestAuthority(tmp_path, "other").server("s2", "dc2")
-        server_contexts = contexts(authority.server("s1", "dc1"))
-        client_contexts = contexts(other, ca_file=authority.ca_file)
-        _, server = await shake(server_contexts, client_contexts)
-        assert isinstance(server, TlsUnknownAuthorityError)
-        server_contexts.reload(replace(server_contexts.config, ca_file=other.ca))
-        _, server = await shake(server_contexts, client_contexts)
-        assert isinstance(server, TlsStream)
-
-    run(test)
+async def test_reload_changes_what_is_verified(authority: TestAuthority, tmp_path: Path) -> None:
+    other = TestAuthority(tmp_path, "other").server("s2", "dc2")
+    server_contexts = contexts(authority.server("s1", "dc1"))
+    client_contexts = contexts(other, ca_file=authority.ca_file)
+    _, server = await shake(server_contexts, client_contexts)
+    assert isinstance(server, TlsUnknownAuthorityError)
+    server_contexts.reload(replace(server_contexts.config, ca_file=other.ca))
+    _, server = await shake(server_contexts, client_contexts)
+    assert isinstance(server, TlsStream)
 
 
 @pytest.mark.parametrize(
@@ -419,9 +366,10 @@ def test_clients_cannot_be_verified_without_a_ca() -> None:
         TlsContexts(TlsConfig(verify_incoming=True))
 
 
-def test_a_damaged_ca_from_auto_encrypt_changes_nothing(tmp_path: Path) -> None:
+async def test_a_damaged_ca_from_auto_encrypt_changes_nothing(tmp_path: Path) -> None:
     tls = contexts(TestAuthority(tmp_path).server("s1", "dc1"))
     with pytest.raises(ConfigError, match="CA certificate"):
         tls.update_auto(tls_config.AutoTls(ca_pems=("damaged",)))
     assert tls.auto == tls_config.AutoTls()
-    assert all(isinstance(end, TlsStream) for end in asyncio.run(shake(tls, tls)))
+    ends = await shake(tls, tls)
+    assert all(isinstance(end, TlsStream) for end in ends)

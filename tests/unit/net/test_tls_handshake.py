@@ -41,63 +41,52 @@ class SlowServer:
         self.blocked_the_loop |= not self.released.wait(TIMEOUT_S)
 
 
-def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None:
+async def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None:
     server = SlowServer(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-
-    async def run() -> bytes:
-        near, far = memory_pair()
-        deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
-        accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
-        dialling = asyncio.create_task(client_handshake(near, context, deadline=deadline))
-        await until(server.entered.is_set)
-        server.released.set()
-        await (await dialling).write(b"right behind the handshake")
-        return await (await accepting).read()
-
-    assert asyncio.run(run()) == b"right behind the handshake"
+    near, far = memory_pair()
+    deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
+    accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
+    dialling = asyncio.create_task(client_handshake(near, context, deadline=deadline))
+    await until(server.entered.is_set)
+    server.released.set()
+    await (await dialling).write(b"right behind the handshake")
+    assert (await (await accepting).read()) == b"right behind the handshake"
     assert not server.blocked_the_loop
 
 
 @pytest.mark.parametrize(("size", "held"), [(1, HELD_RECORDS_MAX), (HELD_BYTES_MAX, 1)])
-def test_reading_pauses_while_openssl_computes(
+async def test_reading_pauses_while_openssl_computes(
     size: int, held: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server, pauses = SlowServer(tmp_path), list[None]()
-
-    async def run() -> None:
-        near, far = memory_pair()
-        monkeypatch.setattr(far, "pause_reading", lambda: pauses.append(None))
-        deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
-        accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
-        near.write_nowait(costly_hello())
-        await until(server.entered.is_set)
-        for _ in range(held):
-            assert not pauses
-            near.write_nowait(bytes(size))
-        accepting.cancel()
-        await asyncio.wait([accepting])
-        server.released.set()
-
-    asyncio.run(run())
+    near, far = memory_pair()
+    monkeypatch.setattr(far, "pause_reading", lambda: pauses.append(None))
+    deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
+    accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
+    near.write_nowait(costly_hello())
+    await until(server.entered.is_set)
+    for _ in range(held):
+        assert not pauses
+        near.write_nowait(bytes(size))
+    accepting.cancel()
+    await asyncio.wait([accepting])
+    server.released.set()
     assert pauses
 
 
-def test_a_host_with_many_handshakes_does_not_keep_another_one_waiting() -> None:
+async def test_a_host_with_many_handshakes_does_not_keep_another_one_waiting() -> None:
     order: list[str] = []
 
     class Connection:
         def __init__(self, host: str) -> None:
             self.do_handshake = lambda: order.append(host)
 
-    async def run() -> None:
-        hosts = ["greedy"] * 50 + ["modest"]
-        await asyncio.gather(
-            *(handshake_step(cast("ssl.SSLObject", Connection(host)), host) for host in hosts)
-        )
-
-    asyncio.run(run())
+    hosts = ["greedy"] * 50 + ["modest"]
+    await asyncio.gather(
+        *(handshake_step(cast("ssl.SSLObject", Connection(host)), host) for host in hosts)
+    )
     assert order.index("modest") == STEPS_OF_HOST_MAX
 
 
@@ -112,23 +101,19 @@ class CountedConnection:
             await handshake_step(cast("ssl.SSLObject", self), str(id(self)), limit)
 
 
-def thundering_herd(size: int, queued_s: float) -> list[object]:
+async def thundering_herd(size: int, queued_s: float) -> list[object]:
     steps: list[object] = []
-
-    async def run() -> None:
-        begin_by = asyncio.get_running_loop().time() + queued_s
-        herd = [CountedConnection(steps).shake_hands(begin_by) for _ in range(size)]
-        await asyncio.gather(*herd, return_exceptions=True)
-
-    asyncio.run(run())
+    begin_by = asyncio.get_running_loop().time() + queued_s
+    herd = [CountedConnection(steps).shake_hands(begin_by) for _ in range(size)]
+    await asyncio.gather(*herd, return_exceptions=True)
     return steps
 
 
-def test_a_handshake_that_has_begun_does_not_queue_behind_new_ones() -> None:
-    steps = thundering_herd(200, queued_s=TIMEOUT_S)
+async def test_a_handshake_that_has_begun_does_not_queue_behind_new_ones() -> None:
+    steps = await thundering_herd(200, queued_s=TIMEOUT_S)
     assert len(steps) == 400
     assert steps.index(steps[0], 1) <= 2 * STEPS_MAX
 
 
-def test_a_handshake_that_was_queued_for_too_long_costs_nothing() -> None:
-    assert len(thundering_herd(200, queued_s=0)) == 2 * STEPS_MAX
+async def test_a_handshake_that_was_queued_for_too_long_costs_nothing() -> None:
+    assert len(await thundering_herd(200, queued_s=0)) == 2 * STEPS_MAX

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import socket
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from proconsul.domain.operator.scheduled_snapshots import S3Settings
 from proconsul.net import trust
 from proconsul.server.scheduled_snapshots import s3
 from proconsul.util.errors import ConfigError, ProconsulError
+from tests.support.blocking import run_blocking
 from tests.support.tls_shapes import NAME, STRICTER, Shape, is_accepted_by, write_files
 
 
@@ -42,7 +42,7 @@ def _s3(port: int) -> None:
 def _cloud(port: int) -> None:
     entry = f"provider=digitalocean tag_name=a api_token=b endpoint=https://127.0.0.1:{port}"
     with suppress(ProconsulError):
-        asyncio.run(JoinResolver().join_addresses([entry]))
+        run_blocking(JoinResolver().join_addresses([entry]))
 
 
 @pytest.mark.parametrize("client", [_dial, _s3, _cloud])

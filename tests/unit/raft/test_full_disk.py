@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-import uvloop
 from typing_extensions import override
 
 from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
@@ -62,146 +61,127 @@ async def _members(path: Path, names: str) -> tuple[list[Member], dict[str, Disk
     return members, disks
 
 
-def test_a_full_disk_refuses_writes_until_there_is_space(tmp_path: Path) -> None:
-    async def run() -> None:
-        (member,), disks = await _members(tmp_path, "a")
-        node, disk = member.node, disks["a"]
-        await leader_of([member])
-        await node.apply(b"before", soon())
-        disk.full = True
-        with pytest.raises(WriteHeldUp, match=r"/some/where .* its disk is full"):
-            await node.apply(b"held up", soon())
-        for _ in range(3):
-            with pytest.raises(DiskFull, match=r"/some/where .* its disk is full"):
-                await node.apply(b"refused", soon())
-            with pytest.raises(DiskFull):
-                await node.add_nonvoter("b", "127.0.0.1:1", soon())
-        tried = disk.tried
-        await until(lambda: disk.tried > tried)
-        await node.verify_leader(soon())  # it still answers reads
-        assert member.fsm.commands == [b"before"]
-        disk.full = False
-        await until(lambda: len(member.fsm.commands) == 2)
-        await node.apply(b"after", soon())
-        assert member.fsm.commands == [b"before", b"held up", b"after"]
-        assert not member.failures
+async def test_a_full_disk_refuses_writes_until_there_is_space(tmp_path: Path) -> None:
+    (member,), disks = await _members(tmp_path, "a")
+    node, disk = member.node, disks["a"]
+    await leader_of([member])
+    await node.apply(b"before", soon())
+    disk.full = True
+    with pytest.raises(WriteHeldUp, match=r"/some/where .* its disk is full"):
+        await node.apply(b"held up", soon())
+    for _ in range(3):
+        with pytest.raises(DiskFull, match=r"/some/where .* its disk is full"):
+            await node.apply(b"refused", soon())
+        with pytest.raises(DiskFull):
+            await node.add_nonvoter("b", "127.0.0.1:1", soon())
+    tried = disk.tried
+    await until(lambda: disk.tried > tried)
+    await node.verify_leader(soon())  # it still answers reads
+    assert member.fsm.commands == [b"before"]
+    disk.full = False
+    await until(lambda: len(member.fsm.commands) == 2)
+    await node.apply(b"after", soon())
+    assert member.fsm.commands == [b"before", b"held up", b"after"]
+    assert not member.failures
+    await member.stop()
+
+
+async def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
+    members, disks = await _members(tmp_path, "abc")
+    first = await leader_of(members)
+    await first.node.apply(b"before", soon())
+    disks[first.name].full = True
+    with pytest.raises(RaftError):
+        await first.node.apply(b"perhaps", soon())
+    others = [member for member in members if member is not first]
+    await until(lambda: any(member.node.is_leader for member in others))
+    await until(lambda: not first.node.is_leader)
+    second = await leader_of(others)
+    await second.node.apply(b"without the first", soon())
+    # It neither votes nor asks for votes, and says so to who wants something written.
+    await asyncio.sleep(2.5)
+    assert second.node.is_leader
+    disks[first.name].full = False
+    await until(lambda: b"without the first" in first.fsm.commands)
+    await second.node.apply(b"after", soon())
+    await until(lambda: all(member.fsm.commands[-1:] == [b"after"] for member in members))
+    assert len({tuple(member.fsm.commands) for member in members}) == 1
+    for member in members:
         await member.stop()
 
-    uvloop.run(run())
 
-
-def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
-    async def run() -> None:
-        members, disks = await _members(tmp_path, "abc")
-        first = await leader_of(members)
-        await first.node.apply(b"before", soon())
-        disks[first.name].full = True
-        with pytest.raises(RaftError):
-            await first.node.apply(b"perhaps", soon())
-        others = [member for member in members if member is not first]
-        await until(lambda: any(member.node.is_leader for member in others))
-        await until(lambda: not first.node.is_leader)
-        second = await leader_of(others)
-        await second.node.apply(b"without the first", soon())
-        # It neither votes nor asks for votes, and says so to who wants something written.
-        await asyncio.sleep(2.5)
-        assert second.node.is_leader
-        disks[first.name].full = False
-        await until(lambda: b"without the first" in first.fsm.commands)
-        await second.node.apply(b"after", soon())
-        await until(lambda: all(member.fsm.commands[-1:] == [b"after"] for member in members))
-        assert len({tuple(member.fsm.commands) for member in members}) == 1
-        for member in members:
-            await member.stop()
-
-    uvloop.run(run())
-
-
-def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
+async def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
     """Not that the lead is being handed over, which is tried, but not all the time."""
-
-    async def run() -> None:
-        members, disks = await _members(tmp_path, "abc")
-        leader = await leader_of(members)
-        await leader.node.apply(b"before", soon())
-        for disk in disks.values():
-            disk.full = True
-        engine = leader.node._engine
-        with pytest.raises(RaftError):
-            await leader.node.apply(b"perhaps", soon())
-        await until(lambda: not engine.is_transferring)
-        tried = disks[leader.name].tried
-        while disks[leader.name].tried < tried + 3:
-            assert not engine.is_transferring
-            with pytest.raises(DiskFull, match="its disk is full"):
-                await leader.node.apply(b"x", soon())
-            await asyncio.sleep(0.05)
-        for disk in disks.values():
-            disk.full = False
-        for member in members:
-            await member.stop()
-
-    uvloop.run(run())
-
-
-def test_a_follower_without_space_catches_up(tmp_path: Path) -> None:
-    async def run() -> None:
-        members, disks = await _members(tmp_path, "abc")
-        leader = await leader_of(members)
-        behind = next(member for member in members if member is not leader)
-        disks[behind.name].full = True
-        for i in range(30):
-            await leader.node.apply(b"%d" % i, soon())
-        assert leader.node.is_leader
-        assert b"29" not in behind.fsm.commands
-        disks[behind.name].full = False
-        await until(lambda: behind.fsm.commands == leader.fsm.commands)
-        for member in members:
-            await member.stop()
-
-    uvloop.run(run())
-
-
-def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
-    async def run() -> None:
-        (member,), disks = await _members(tmp_path, "a")
-        await leader_of([member])
-        disks["a"].broken = True
-        with pytest.raises(RaftError, match="Input/output error"):
-            await member.node.apply(b"lost", soon())
-        tried = disks["a"].tried
-        assert [type(error) for error in member.failures] == [StoreError]
-        await asyncio.sleep(0.6)
-        assert disks["a"].tried == tried  # never again: what such a disk says is worth nothing
+    members, disks = await _members(tmp_path, "abc")
+    leader = await leader_of(members)
+    await leader.node.apply(b"before", soon())
+    for disk in disks.values():
+        disk.full = True
+    engine = leader.node._engine
+    with pytest.raises(RaftError):
+        await leader.node.apply(b"perhaps", soon())
+    await until(lambda: not engine.is_transferring)
+    tried = disks[leader.name].tried
+    while disks[leader.name].tried < tried + 3:
+        assert not engine.is_transferring
+        with pytest.raises(DiskFull, match="its disk is full"):
+            await leader.node.apply(b"x", soon())
+        await asyncio.sleep(0.05)
+    for disk in disks.values():
+        disk.full = False
+    for member in members:
         await member.stop()
 
-    uvloop.run(run())
 
-
-def test_what_arrives_during_a_sync_shares_the_next_one(tmp_path: Path) -> None:
-    async def run() -> None:
-        (member,), disks = await _members(tmp_path, "a")
-        node, disk = member.node, disks["a"]
-        await leader_of([member])
-        await node.barrier(soon())
-        disk.batches.clear()
-        disk.go.clear()
-        tried = disk.tried
-        waiting = [asyncio.ensure_future(node.apply(b"first", soon()))]
-        await until(lambda: disk.tried > tried)
-        for i in range(40):
-            waiting.append(asyncio.ensure_future(node.apply(b"%d" % i, soon())))
-            await asyncio.sleep(0)
-        await asyncio.sleep(0.02)
-        disk.go.set()
-        await asyncio.gather(*waiting)
-        assert disk.batches == [1, 40]
+async def test_a_follower_without_space_catches_up(tmp_path: Path) -> None:
+    members, disks = await _members(tmp_path, "abc")
+    leader = await leader_of(members)
+    behind = next(member for member in members if member is not leader)
+    disks[behind.name].full = True
+    for i in range(30):
+        await leader.node.apply(b"%d" % i, soon())
+    assert leader.node.is_leader
+    assert b"29" not in behind.fsm.commands
+    disks[behind.name].full = False
+    await until(lambda: behind.fsm.commands == leader.fsm.commands)
+    for member in members:
         await member.stop()
 
-    uvloop.run(run())
+
+async def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
+    (member,), disks = await _members(tmp_path, "a")
+    await leader_of([member])
+    disks["a"].broken = True
+    with pytest.raises(RaftError, match="Input/output error"):
+        await member.node.apply(b"lost", soon())
+    tried = disks["a"].tried
+    assert [type(error) for error in member.failures] == [StoreError]
+    await asyncio.sleep(0.6)
+    assert disks["a"].tried == tried  # never again: what such a disk says is worth nothing
+    await member.stop()
 
 
-def test_a_snapshot_without_space_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_what_arrives_during_a_sync_shares_the_next_one(tmp_path: Path) -> None:
+    (member,), disks = await _members(tmp_path, "a")
+    node, disk = member.node, disks["a"]
+    await leader_of([member])
+    await node.barrier(soon())
+    disk.batches.clear()
+    disk.go.clear()
+    tried = disk.tried
+    waiting = [asyncio.ensure_future(node.apply(b"first", soon()))]
+    await until(lambda: disk.tried > tried)
+    for i in range(40):
+        waiting.append(asyncio.ensure_future(node.apply(b"%d" % i, soon())))
+        await asyncio.sleep(0)
+    await asyncio.sleep(0.02)
+    disk.go.set()
+    await asyncio.gather(*waiting)
+    assert disk.batches == [1, 40]
+    await member.stop()
+
+
+async def test_a_snapshot_without_space_leaves_nothing_behind(tmp_path: Path) -> None:
     class FullStore(FileSnapshotStore):
         full = True
 
@@ -213,23 +193,20 @@ def test_a_snapshot_without_space_leaves_nothing_behind(tmp_path: Path) -> None:
                 sink._file = open("/dev/full", "wb")  # type: ignore[attr-defined]  # noqa: SIM115
             return sink
 
-    async def run() -> None:
-        (member,), _ = await _members(tmp_path, "a")
-        node = member.node
-        await leader_of([member])
-        await node.apply(b"x" * 100, soon())
-        store = FullStore(tmp_path / "a")
-        node._snapshotter._store = store
-        with pytest.raises(SnapshotError, match=r"cannot be written.*No space left on device"):
-            await node.snapshot()
-        assert list(store.path.iterdir()) == []
-        store.full = False
-        assert await node.snapshot() is not None
-        store.full = True
-        await node.apply(b"goes on", soon())
-        await member.stop()
-
-    uvloop.run(run())
+    (member,), _ = await _members(tmp_path, "a")
+    node = member.node
+    await leader_of([member])
+    await node.apply(b"x" * 100, soon())
+    store = FullStore(tmp_path / "a")
+    node._snapshotter._store = store
+    with pytest.raises(SnapshotError, match=r"cannot be written.*No space left on device"):
+        await node.snapshot()
+    assert list(store.path.iterdir()) == []
+    store.full = False
+    assert await node.snapshot() is not None
+    store.full = True
+    await node.apply(b"goes on", soon())
+    await member.stop()
 
 
 def test_a_snapshot_whose_directory_cannot_be_made(tmp_path: Path) -> None:

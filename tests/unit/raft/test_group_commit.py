@@ -8,7 +8,6 @@ import pytest
 
 from proconsul.raft.group_commit import COMMIT_DELAY_S, SIBLINGS_MIN, SIBLINGS_S, GroupCommit
 from proconsul.raft.requests import Proposal
-from proconsul.testing import virtual_time
 from proconsul.wire.raft import LogType
 
 
@@ -30,64 +29,56 @@ class Leader:
             self.group_commit.add(Proposal(LogType.COMMAND, b"", self.loop.create_future()))
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("uncommitted", "count", "waits_s"),
     [(0, 1, 0.0), (SIBLINGS_MIN - 1, 1, 0.0), (20, 20, 0.0), (20, 19, SIBLINGS_S)],
 )
-def test_a_batch_waits_only_for_a_larger_one(uncommitted: int, count: int, waits_s: float) -> None:
-    async def scenario() -> None:
-        leader = Leader(uncommitted)
-        leader.propose(count)
+async def test_a_batch_waits_only_for_a_larger_one(
+    uncommitted: int, count: int, waits_s: float
+) -> None:
+    leader = Leader(uncommitted)
+    leader.propose(count)
+    await asyncio.sleep(1)
+    assert leader.batches == [(count, pytest.approx(waits_s, abs=0.0015))]
+
+
+@pytest.mark.virtual_time
+async def test_a_commit_ends_the_wait() -> None:
+    leader = Leader(uncommitted=20)
+    leader.propose()
+    await asyncio.sleep(0.0015)
+    leader.uncommitted = 0
+    await asyncio.sleep(1)
+    assert leader.batches == [(1, pytest.approx(0.002))]
+
+
+@pytest.mark.deadline(30)
+async def test_proposals_that_never_stop_coming_wait_until_the_limit() -> None:
+    leader = Leader()
+    while not leader.batches:
+        leader.propose(2)
+        await asyncio.sleep(0)
+    assert leader.batches[0][1] >= COMMIT_DELAY_S * 0.99
+
+
+@pytest.mark.virtual_time
+async def test_nothing_is_submitted_during_a_restore() -> None:
+    leader = Leader()
+    with leader.group_commit.held():
+        leader.propose(3)
         await asyncio.sleep(1)
-        assert leader.batches == [(count, pytest.approx(waits_s, abs=0.0015))]
-
-    virtual_time.run(scenario())
-
-
-def test_a_commit_ends_the_wait() -> None:
-    async def scenario() -> None:
-        leader = Leader(uncommitted=20)
-        leader.propose()
-        await asyncio.sleep(0.0015)
-        leader.uncommitted = 0
-        await asyncio.sleep(1)
-        assert leader.batches == [(1, pytest.approx(0.002))]
-
-    virtual_time.run(scenario())
+        assert leader.batches == []
+    await asyncio.sleep(0.001)
+    assert leader.batches == [(3, pytest.approx(1))]
 
 
-def test_proposals_that_never_stop_coming_wait_until_the_limit() -> None:
-    async def scenario() -> None:
-        leader = Leader()
-        while not leader.batches:
-            leader.propose(2)
-            await asyncio.sleep(0)
-        assert leader.batches[0][1] >= COMMIT_DELAY_S * 0.99
-
-    asyncio.run(asyncio.wait_for(scenario(), 30))
-
-
-def test_nothing_is_submitted_during_a_restore() -> None:
-    async def scenario() -> None:
-        leader = Leader()
-        with leader.group_commit.held():
-            leader.propose(3)
-            await asyncio.sleep(1)
-            assert leader.batches == []
-        await asyncio.sleep(0.001)
-        assert leader.batches == [(3, pytest.approx(1))]
-
-    virtual_time.run(scenario())
-
-
-def test_a_loop_iteration_without_proposals_does_not_split_a_batch() -> None:
-    async def scenario() -> None:
-        leader = Leader()
-        for _ in range(4):
-            leader.propose(2)
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
-        await asyncio.sleep(1)
-        assert [size for size, _ in leader.batches] == [8]
-
-    virtual_time.run(scenario())
+@pytest.mark.virtual_time
+async def test_a_loop_iteration_without_proposals_does_not_split_a_batch() -> None:
+    leader = Leader()
+    for _ in range(4):
+        leader.propose(2)
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+    await asyncio.sleep(1)
+    assert [size for size, _ in leader.batches] == [8]

@@ -18,7 +18,7 @@ class _Rng:
 
 
 @pytest.mark.parametrize("error", [OverflowError("a row"), SnapshotError("the disk")])
-def test_the_loop_survives_a_snapshot_that_fails(
+async def test_the_loop_survives_a_snapshot_that_fails(
     error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
     state = SimpleNamespace(
@@ -28,25 +28,21 @@ def test_the_loop_survives_a_snapshot_that_fails(
     engine: Any = SimpleNamespace(
         running=lambda: SimpleNamespace(state=state), applier=SimpleNamespace(index=5)
     )
+    tried = 0
+    again = asyncio.Event()
 
-    async def run() -> None:
-        tried = 0
-        again = asyncio.Event()
+    async def take() -> None:
+        nonlocal tried
+        tried += 1
+        if tried == 1:
+            raise error
+        again.set()
 
-        async def take() -> None:
-            nonlocal tried
-            tried += 1
-            if tried == 1:
-                raise error
-            again.set()
-
-        snapshotter: Any = Snapshotter(engine, None, _Rng())  # type: ignore[arg-type]
-        snapshotter.take = take
-        looping = asyncio.get_running_loop().create_task(snapshotter.loop())
-        async with asyncio.timeout(10):
-            await again.wait()
-        looping.cancel()
-        await asyncio.wait([looping])
-
-    asyncio.run(run())
+    snapshotter: Any = Snapshotter(engine, None, _Rng())  # type: ignore[arg-type]
+    snapshotter.take = take
+    looping = asyncio.get_running_loop().create_task(snapshotter.loop())
+    async with asyncio.timeout(10):
+        await again.wait()
+    looping.cancel()
+    await asyncio.wait([looping])
     assert "failed to take snapshot" in caplog.text

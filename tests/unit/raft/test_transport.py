@@ -73,39 +73,36 @@ class _Handler:
         """Of no interest."""
 
 
-def test_a_call_that_times_out_takes_no_old_connection_next_time() -> None:
-    async def run() -> None:
-        handler, serving = _Handler(), []
-        server = Transport(_nowhere)
-        dialled = 0
+async def test_a_call_that_times_out_takes_no_old_connection_next_time() -> None:
+    handler, serving = _Handler(), []
+    server = Transport(_nowhere)
+    dialled = 0
 
-        async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
-            nonlocal dialled
-            dialled += 1
-            ours, theirs = memory_pair()
-            serving.append(asyncio.create_task(server.serve(theirs, handler)))
-            return ours
+    async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
+        nonlocal dialled
+        dialled += 1
+        ours, theirs = memory_pair()
+        serving.append(asyncio.create_task(server.serve(theirs, handler)))
+        return ours
 
-        client, heartbeat = Transport(dial), AppendEntriesRequest(1, b"a:1")
-        both = [client.call("b", "b:1", heartbeat, 5.0) for _ in range(2)]
-        await asyncio.gather(*both)
-        assert dialled == 2  # both are kept
-        handler.silent = True
-        started = asyncio.get_running_loop().time()
-        with pytest.raises(TimeoutError):
-            await client.call("b", "b:1", heartbeat, 0.05)
-        assert asyncio.get_running_loop().time() - started < 5
-        handler.silent = False
-        assert await client.call("b", "b:1", heartbeat, 5.0) is not None
-        assert dialled == 3
-        await client.aclose()
-        async with asyncio.timeout_at(soon()):
-            await asyncio.gather(*serving)
-
-    asyncio.run(run())
+    client, heartbeat = Transport(dial), AppendEntriesRequest(1, b"a:1")
+    both = [client.call("b", "b:1", heartbeat, 5.0) for _ in range(2)]
+    await asyncio.gather(*both)
+    assert dialled == 2  # both are kept
+    handler.silent = True
+    started = asyncio.get_running_loop().time()
+    with pytest.raises(TimeoutError):
+        await client.call("b", "b:1", heartbeat, 0.05)
+    assert asyncio.get_running_loop().time() - started < 5
+    handler.silent = False
+    assert await client.call("b", "b:1", heartbeat, 5.0) is not None
+    assert dialled == 3
+    await client.aclose()
+    async with asyncio.timeout_at(soon()):
+        await asyncio.gather(*serving)
 
 
-def test_a_leader_that_takes_no_response_is_reported_too() -> None:
+async def test_a_leader_that_takes_no_response_is_reported_too() -> None:
     class Deaf(MemoryStream):
         @override
         async def write(self, data: bytes) -> None:
@@ -118,19 +115,16 @@ def test_a_leader_that_takes_no_response_is_reported_too() -> None:
         def connection_lost(self, leader: str) -> None:
             self.lost = leader
 
-    async def run() -> None:
-        leader, _ = memory_pair()
-        stream, handler = Deaf(PeerInfo(("192.0.2.1", 99))), Handler()
-        leader.join(stream)
-        leader.write_nowait(encode_request(AppendEntriesRequest(1, b"a:1")))
-        async with asyncio.timeout_at(soon()):
-            await Transport(_nowhere).serve(stream, handler)
-        assert handler.lost == "a:1"
-
-    asyncio.run(run())
+    leader, _ = memory_pair()
+    stream, handler = Deaf(PeerInfo(("192.0.2.1", 99))), Handler()
+    leader.join(stream)
+    leader.write_nowait(encode_request(AppendEntriesRequest(1, b"a:1")))
+    async with asyncio.timeout_at(soon()):
+        await Transport(_nowhere).serve(stream, handler)
+    assert handler.lost == "a:1"
 
 
-def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> None:
+async def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> None:
     asked: list[str] = []
 
     async def refuses(address: str) -> bool:
@@ -138,30 +132,27 @@ def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> None:
         await asyncio.sleep(3600)
         return False
 
-    async def run() -> None:
-        core = SimpleNamespace(state=SimpleNamespace(leader=("a", "a:1")))
-        async with TaskScope("test") as scope:
-            engine = Engine(
-                scope,
-                cast("Transport", SimpleNamespace(refuses=refuses)),
-                cast("RaftStore", None),
-                cast("Applier", None),
-                Hooks(),
-                Metrics(),
-                EventLoop(),
-            )
-            engine.core = cast("Raft", core)
-            engine.connection_lost("a:1")
-            engine.connection_lost("a:1")
-            await until(lambda: asked)
-            core.state.leader = ("b", "b:1")
-            engine.connection_lost("b:1")
-            await until(lambda: "b:1" in asked)
-            await scope.aclose()
-        assert asked == ["a:1", "b:1"]
-        await engine.disk.drain()
-
-    asyncio.run(run())
+    core = SimpleNamespace(state=SimpleNamespace(leader=("a", "a:1")))
+    async with TaskScope("test") as scope:
+        engine = Engine(
+            scope,
+            cast("Transport", SimpleNamespace(refuses=refuses)),
+            cast("RaftStore", None),
+            cast("Applier", None),
+            Hooks(),
+            Metrics(),
+            EventLoop(),
+        )
+        engine.core = cast("Raft", core)
+        engine.connection_lost("a:1")
+        engine.connection_lost("a:1")
+        await until(lambda: asked)
+        core.state.leader = ("b", "b:1")
+        engine.connection_lost("b:1")
+        await until(lambda: "b:1" in asked)
+        await scope.aclose()
+    assert asked == ["a:1", "b:1"]
+    await engine.disk.drain()
 
 
 class _Voter(_Handler):
@@ -180,7 +171,7 @@ class _Voter(_Handler):
         return future
 
 
-def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
+async def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     request = RequestPreVoteRequest(5, b"a:1", b"a", 1, 1)
@@ -191,38 +182,35 @@ def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
             raise WireError(f"unknown rpc type {kind}")
         return decode_request(kind, value)
 
-    async def run() -> None:
-        server, handler, serving = Transport(_nowhere), _Voter(), []
-        streams: list[PushStream] = []
-
-        async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
-            ours, theirs = memory_pair()
-            streams.append(theirs)
-            serving.append(asyncio.create_task(server.serve(theirs, handler)))
-            return ours
-
-        client = Transport(dial)
-        for _ in range(3):
-            response = await client.call("b", "b:1", request, 5.0)
-            assert response == RequestVoteResponse(4, granted=False)
-        assert len(streams) == 2, "one that was closed on it, one that is kept"
-        unaware[0] = False
-        streams[-1].abort()
-        response = await client.call("b", "b:1", request, 5.0)
-        assert response == RequestPreVoteResponse(5, granted=True)
-        await client.aclose()
-        async with asyncio.timeout_at(soon()):
-            await asyncio.gather(*serving)
-
     monkeypatch.setattr("proconsul.raft.connection.decode_request", decode)
-    asyncio.run(run())
+    server, handler, serving = Transport(_nowhere), _Voter(), []
+    streams: list[PushStream] = []
+
+    async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
+        ours, theirs = memory_pair()
+        streams.append(theirs)
+        serving.append(asyncio.create_task(server.serve(theirs, handler)))
+        return ours
+
+    client = Transport(dial)
+    for _ in range(3):
+        response = await client.call("b", "b:1", request, 5.0)
+        assert response == RequestVoteResponse(4, granted=False)
+    assert len(streams) == 2, "one that was closed on it, one that is kept"
+    unaware[0] = False
+    streams[-1].abort()
+    response = await client.call("b", "b:1", request, 5.0)
+    assert response == RequestPreVoteResponse(5, granted=True)
+    await client.aclose()
+    async with asyncio.timeout_at(soon()):
+        await asyncio.gather(*serving)
 
 
 async def _nowhere(_id: str, _address: str, _deadline: float) -> MemoryStream:
     raise AssertionError("a server that only serves dials nobody")
 
 
-def test_a_leader_that_vanishes_while_it_sends_a_snapshot_is_not_waited_for() -> None:
+async def test_a_leader_that_vanishes_while_it_sends_a_snapshot_is_not_waited_for() -> None:
     class Handler(_Handler):
         error = ""
 
@@ -234,18 +222,15 @@ def test_a_leader_that_vanishes_while_it_sends_a_snapshot_is_not_waited_for() ->
             self.error = str(caught.value)
             return None, self.error
 
-    async def run() -> None:
-        leader, stream = memory_pair()
-        handler = Handler()
-        await leader.write(encode_request(_snapshot(100)) + b"x" * 50)
-        async with asyncio.timeout_at(soon()):
-            await Transport(_nowhere, timeout_s=0.05).serve(stream, handler)
-        assert handler.error == "no more of the snapshot came for 0.05 s"
-
-    asyncio.run(run())
+    leader, stream = memory_pair()
+    handler = Handler()
+    await leader.write(encode_request(_snapshot(100)) + b"x" * 50)
+    async with asyncio.timeout_at(soon()):
+        await Transport(_nowhere, timeout_s=0.05).serve(stream, handler)
+    assert handler.error == "no more of the snapshot came for 0.05 s"
 
 
-def test_what_is_not_wanted_of_a_snapshot_is_no_request() -> None:
+async def test_what_is_not_wanted_of_a_snapshot_is_no_request() -> None:
     class Handler(_Handler):
         @override
         async def install(self, request: object, chunks: object) -> tuple[RaftResponse | None, str]:
@@ -253,44 +238,39 @@ def test_what_is_not_wanted_of_a_snapshot_is_no_request() -> None:
                 break
             return None, "the disk is full"
 
-    async def run() -> None:
-        leader, stream = memory_pair()
-        serving = asyncio.create_task(Transport(_nowhere).serve(stream, Handler()))
-        heartbeat = AppendEntriesRequest(1, b"a:1")
-        snapshot = _snapshot(2 << 20)
-        connection = Connection(leader)
-        await leader.write(encode_request(snapshot))
-        for _ in range(2):
-            await leader.write(b"x" * (1 << 20))
-        await leader.write(encode_request(heartbeat))
-        async with asyncio.timeout_at(soon()):
-            with pytest.raises(RemoteError, match="the disk is full"):
-                await connection.read_response(snapshot)
-            assert await connection.read_response(heartbeat) is not None
-            leader.abort()
-            await serving
-
-    asyncio.run(run())
+    leader, stream = memory_pair()
+    serving = asyncio.create_task(Transport(_nowhere).serve(stream, Handler()))
+    heartbeat = AppendEntriesRequest(1, b"a:1")
+    snapshot = _snapshot(2 << 20)
+    connection = Connection(leader)
+    await leader.write(encode_request(snapshot))
+    for _ in range(2):
+        await leader.write(b"x" * (1 << 20))
+    await leader.write(encode_request(heartbeat))
+    async with asyncio.timeout_at(soon()):
+        with pytest.raises(RemoteError, match="the disk is full"):
+            await connection.read_response(snapshot)
+        assert await connection.read_response(heartbeat) is not None
+        leader.abort()
+        await serving
 
 
 def _snapshot(size: int) -> InstallSnapshotRequest:
     return InstallSnapshotRequest(1, b"a:1", 6, 1, b"", 1, size, b"")
 
 
-def test_a_request_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "REQUEST_S", 0.05)
-
-    async def run() -> None:
-        ours, theirs = memory_pair()
-        serving = asyncio.create_task(Transport(_nowhere).serve(theirs, _Handler()))
-        await ours.write(encode_request(AppendEntriesRequest(1, b"a:1"))[:-1])
-        async with asyncio.timeout(30):
-            await serving
-
-    asyncio.run(run())
+    ours, theirs = memory_pair()
+    serving = asyncio.create_task(Transport(_nowhere).serve(theirs, _Handler()))
+    await ours.write(encode_request(AppendEntriesRequest(1, b"a:1"))[:-1])
+    async with asyncio.timeout(30):
+        await serving
 
 
-def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_entries_leave_in_the_same_step_and_once_encoded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """For a single writer, every additional loop iteration adds latency."""
     encoded: list[RaftRequest] = []
 
@@ -299,54 +279,46 @@ def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.Mon
         return encode_request(request)
 
     monkeypatch.setattr(pipeline, "encode_request", encode)
+    far: dict[str, MemoryStream] = {}
 
-    async def run() -> None:
-        far: dict[str, MemoryStream] = {}
+    async def dial(_id: str, address: str, _deadline: float) -> PushStream:
+        ours, far[address] = memory_pair()
+        return ours
 
-        async def dial(_id: str, address: str, _deadline: float) -> PushStream:
-            ours, far[address] = memory_pair()
-            return ours
-
-        leader, responses = Transport(dial), []
-        async with TaskScope("test") as scope:
-            for number in (1, 2):
-                request = AppendEntriesRequest(1, b"a:1", number)
-                for name in "bc":
-                    leader.append(scope, name, f"{name}:1", request, responses.append)
-                if number == 1:  # these wait for their connections
-                    await until(lambda: len(far) == 2 and all(s.backlog() for s in far.values()))
-                    for stream in far.values():
-                        await stream.read()
-            assert encoded == [AppendEntriesRequest(1, b"a:1", number) for number in (1, 2)]
-            for stream in far.values():
-                assert stream.backlog() == len(encode_request(request))
-                stream.abort()
-            await until(lambda: responses == [None] * 4)
-            await scope.aclose()
-
-    asyncio.run(run())
+    leader, responses = Transport(dial), []
+    async with TaskScope("test") as scope:
+        for number in (1, 2):
+            request = AppendEntriesRequest(1, b"a:1", number)
+            for name in "bc":
+                leader.append(scope, name, f"{name}:1", request, responses.append)
+            if number == 1:  # these wait for their connections
+                await until(lambda: len(far) == 2 and all(s.backlog() for s in far.values()))
+                for stream in far.values():
+                    await stream.read()
+        assert encoded == [AppendEntriesRequest(1, b"a:1", number) for number in (1, 2)]
+        for stream in far.values():
+            assert stream.backlog() == len(encode_request(request))
+            stream.abort()
+        await until(lambda: responses == [None] * 4)
+        await scope.aclose()
 
 
-def test_unfinished_requests_are_limited_over_all_connections() -> None:
+async def test_unfinished_requests_are_limited_over_all_connections() -> None:
     begun = b"\x81\xa7Entries\xdc\x04\x00" + (b"\x81\xa4Data\xda\xff\xff" + bytes(0xFFFF)) * 28
-
-    async def run() -> None:
-        server, handler = Transport(_nowhere), _Handler()
-        server._inbound = unfinished = ByteBudget[Holder](9 << 19)
-        use_clock(float)
-        pairs = [memory_pair() for _ in range(5)]
-        serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
-        for ours, _ in pairs:
-            ours.write_nowait(b"\x00" + begun)
-        await until(lambda: sum(task.done() for task in serving) == 3)
-        await server.aclose()
-        await asyncio.gather(*serving)
-        assert unfinished.total == 0
-
-    asyncio.run(run())
+    server, handler = Transport(_nowhere), _Handler()
+    server._inbound = unfinished = ByteBudget[Holder](9 << 19)
+    use_clock(float)
+    pairs = [memory_pair() for _ in range(5)]
+    serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
+    for ours, _ in pairs:
+        ours.write_nowait(b"\x00" + begun)
+    await until(lambda: sum(task.done() for task in serving) == 3)
+    await server.aclose()
+    await asyncio.gather(*serving)
+    assert unfinished.total == 0
 
 
-def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connections() -> None:
+async def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connections() -> None:
     entries = tuple(Entry(index, 0, LogType.COMMAND, b"x", b"") for index in range(ENTRIES_MAX))
     flood = encode_request(AppendEntriesRequest(0, b"x:1", entries=entries)) * 4
     terms: list[int] = []
@@ -358,36 +330,30 @@ def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connection
             terms.append(request.term)
             return super().handle(request)
 
-    async def run() -> None:
-        server, pairs = Transport(_nowhere), [memory_pair() for _ in range(31)]
-        for ours, _ in pairs[:-1]:
-            ours.write_nowait(flood)
-        pairs[-1][0].write_nowait(encode_request(AppendEntriesRequest(7, b"a:1")))
-        serving = [asyncio.create_task(server.serve(theirs, Handler())) for _, theirs in pairs]
-        await until(lambda: len(terms) == 121)
-        await server.aclose()
-        await asyncio.gather(*serving)
-
-    asyncio.run(run())
+    server, pairs = Transport(_nowhere), [memory_pair() for _ in range(31)]
+    for ours, _ in pairs[:-1]:
+        ours.write_nowait(flood)
+    pairs[-1][0].write_nowait(encode_request(AppendEntriesRequest(7, b"a:1")))
+    serving = [asyncio.create_task(server.serve(theirs, Handler())) for _, theirs in pairs]
+    await until(lambda: len(terms) == 121)
+    await server.aclose()
+    await asyncio.gather(*serving)
     assert terms.index(7) < 20
 
 
-def test_no_more_requests_are_handled_once_a_response_cannot_be_written() -> None:
+async def test_no_more_requests_are_handled_once_a_response_cannot_be_written() -> None:
     class Gone(MemoryStream):
         @override
         def write_nowait(self, data: bytes) -> None:
             raise StreamError("stream is closed")
 
-    async def run() -> int:
-        stream, handler = Gone(PeerInfo(("192.0.2.1", 1))), Mock(wraps=_Handler())
-        stream._buffer.feed(encode_request(AppendEntriesRequest(1, b"a:1")) * 100)
-        await Transport(_nowhere).serve(stream, handler)
-        return int(handler.handle.call_count)
-
-    assert asyncio.run(run()) == 2
+    stream, handler = Gone(PeerInfo(("192.0.2.1", 1))), Mock(wraps=_Handler())
+    stream._buffer.feed(encode_request(AppendEntriesRequest(1, b"a:1")) * 100)
+    await Transport(_nowhere).serve(stream, handler)
+    assert int(handler.handle.call_count) == 2
 
 
-def test_the_largest_configuration_can_be_received_together_with_its_snapshot() -> None:
+async def test_the_largest_configuration_can_be_received_together_with_its_snapshot() -> None:
     configuration = bytes(_CONFIGURATION_BYTES_MAX)
     request = InstallSnapshotRequest(1, b"a:1", 9, 1, configuration, 1, size=1 << 20)
 
@@ -399,59 +365,51 @@ def test_the_largest_configuration_can_be_received_together_with_its_snapshot() 
         finally:
             sending.cancel()
 
-    assert asyncio.run(run()) == request
+    assert await run() == request
 
 
 @pytest.mark.parametrize("size", [1, 7, 40, 1000])
-def test_repeated_requests_are_read_correctly_however_they_are_cut(size: int) -> None:
+async def test_repeated_requests_are_read_correctly_however_they_are_cut(size: int) -> None:
     first, second = AppendEntriesRequest(1, b"a:1"), AppendEntriesRequest(2, b"a:1")
     bursts = [[first], [first], [first, second], [first, second], [second], [second], [first]]
+    leader, stream = memory_pair()
+    connection = Connection(stream)
+    for burst in bursts:
+        data = b"".join(map(encode_request, burst))
 
-    async def run() -> None:
-        leader, stream = memory_pair()
-        connection = Connection(stream)
-        for burst in bursts:
-            data = b"".join(map(encode_request, burst))
+        async def send(data: bytes = data) -> None:
+            for at in range(0, len(data), size):
+                await leader.write(data[at : at + size])
+                await asyncio.sleep(0)
 
-            async def send(data: bytes = data) -> None:
-                for at in range(0, len(data), size):
-                    await leader.write(data[at : at + size])
-                    await asyncio.sleep(0)
-
-            sending = asyncio.create_task(send())
-            assert [await connection.request(60) for _ in burst] == burst
-            await sending
-
-    asyncio.run(run())
+        sending = asyncio.create_task(send())
+        assert [await connection.request(60) for _ in burst] == burst
+        await sending
 
 
-def test_short_requests_are_answered_synchronously_but_only_so_many_may_wait() -> None:
+async def test_short_requests_are_answered_synchronously_but_only_so_many_may_wait() -> None:
     request = encode_request(
         AppendEntriesRequest(1, b"a:1", entries=(Entry(1, 1, LogType.COMMAND, b"x"),))
     )
-
-    async def run() -> None:
-        (leader, stream), handler = memory_pair(), _Handler()
-        counted = Mock(wraps=handler)
-        serving = asyncio.create_task(Transport(_nowhere).serve(stream, counted))
-        await asyncio.sleep(0)
+    (leader, stream), handler = memory_pair(), _Handler()
+    counted = Mock(wraps=handler)
+    serving = asyncio.create_task(Transport(_nowhere).serve(stream, counted))
+    await asyncio.sleep(0)
+    leader.write_nowait(request)
+    assert leader.backlog() > 0
+    handler.silent = True
+    for _ in range(2 * PENDING_RESPONSES_MAX):
         leader.write_nowait(request)
-        assert leader.backlog() > 0
-        handler.silent = True
-        for _ in range(2 * PENDING_RESPONSES_MAX):
-            leader.write_nowait(request)
-            await asyncio.sleep(0)
-        assert counted.handle.call_count == 2 + PENDING_RESPONSES_MAX
-        serving.cancel()
-
-    asyncio.run(run())
+        await asyncio.sleep(0)
+    assert counted.handle.call_count == 2 + PENDING_RESPONSES_MAX
+    serving.cancel()
 
 
-def test_an_idle_connection_does_not_keep_its_last_request() -> None:
+async def test_an_idle_connection_does_not_keep_its_last_request() -> None:
     entry = Entry(1, 1, LogType.COMMAND, bytes(4 << 20))
     data = encode_request(AppendEntriesRequest(1, b"a:1", entries=(entry,)))
-
-    async def run() -> int:
+    tracemalloc.start()
+    try:
         leader, stream = memory_pair()
         serving = asyncio.create_task(Transport(_nowhere).serve(stream, _Handler()))
         for at in range(0, len(data), 1 << 16):
@@ -459,10 +417,6 @@ def test_an_idle_connection_does_not_keep_its_last_request() -> None:
         await leader.read()
         kept_bytes, _ = tracemalloc.get_traced_memory()
         serving.cancel()
-        return kept_bytes
-
-    tracemalloc.start()
-    try:
-        assert asyncio.run(run()) < 2 << 20
+        assert kept_bytes < 2 << 20
     finally:
         tracemalloc.stop()

@@ -7,7 +7,8 @@ import gc
 import random
 import tracemalloc
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
 
@@ -36,6 +37,9 @@ from proconsul.runtime.clients import client
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
+
+pytestmark = pytest.mark.deadline(10)
+
 
 REQUEST = ServiceSpecificRequest(datacenter="dc1", service_name="web", service_tags=["b", "a"])
 
@@ -70,28 +74,26 @@ class Servers:
         return IndexedCheckServiceNodes(index=self.index, nodes=self.nodes)
 
 
-def run(
-    test: Callable[[Cache, Servers], Awaitable[None]], options: CacheOptions | None = None
-) -> None:
-    async def main() -> None:
-        servers = Servers()
-        async with TaskScope("test") as scope:
-            cache = Cache(
-                servers.rpc,
-                scope,
-                random.Random(1),
-                Metrics(),
-                options or CacheOptions(),
-                servers.permissions,
-            )
-            await test(cache, servers)
-            cache.close()
-
-    asyncio.run(asyncio.wait_for(main(), 10))
+@asynccontextmanager
+async def running_cache(
+    options: CacheOptions | None = None,
+) -> AsyncIterator[tuple[Cache, Servers]]:
+    servers = Servers()
+    async with TaskScope("test") as scope:
+        cache = Cache(
+            servers.rpc,
+            scope,
+            random.Random(1),
+            Metrics(),
+            options or CacheOptions(),
+            servers.permissions,
+        )
+        yield cache, servers
+        cache.close()
 
 
-def test_a_second_request_is_a_hit_and_is_kept_fresh() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_a_second_request_is_a_hit_and_is_kept_fresh() -> None:
+    async with running_cache() as (cache, servers):
         first = await cache.get(HEALTH_SERVICES, REQUEST)
         assert (first[0].index, first[1].hit) == (5, False)
         other_order = replace_(REQUEST, service_tags=["a", "b"])
@@ -105,11 +107,9 @@ def test_a_second_request_is_a_hit_and_is_kept_fresh() -> None:
         await until(lambda: servers.calls[-1].min_query_index == 6)
         assert (await cache.get(HEALTH_SERVICES, REQUEST))[0].index == 6
 
-    run(test)
 
-
-def test_other_requests_are_other_entries() -> None:
-    async def test(cache: Cache, _servers: Servers) -> None:
+async def test_other_requests_are_other_entries() -> None:
+    async with running_cache() as (cache, _):
         for changes in (
             {},
             {"token": "t"},
@@ -125,11 +125,9 @@ def test_other_requests_are_other_entries() -> None:
             assert meta.hit  # what is kept fresh need not be revalidated
         assert len(cache) == 5
 
-    run(test)
 
-
-def test_waiting_for_a_newer_answer() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_waiting_for_a_newer_answer() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         waiting = asyncio.ensure_future(
             cache.get(HEALTH_SERVICES, replace_(REQUEST, min_query_index=5))
@@ -143,11 +141,9 @@ def test_waiting_for_a_newer_answer() -> None:
         value, meta = await cache.get(HEALTH_SERVICES, short)
         assert (value.index, meta.hit, meta.index) == (6, False, 6)
 
-    run(test)
 
-
-def test_errors_keep_the_old_answer_and_tell_its_age() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_errors_keep_the_old_answer_and_tell_its_age() -> None:
+    async with running_cache() as (cache, servers):
         servers.error = NoServersError()
         with pytest.raises(NoServersError):
             await cache.get(HEALTH_SERVICES, REQUEST)
@@ -161,13 +157,10 @@ def test_errors_keep_the_old_answer_and_tell_its_age() -> None:
             assert again is value
             assert meta.hit
 
-    run(test)
 
-
-def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_module, "QUERY_RETRY_S", 30.0)
-
-    async def test(cache: Cache, servers: Servers) -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         servers.change(NoServersError())
         await until(lambda: len(servers.calls) >= 5)
@@ -175,11 +168,10 @@ def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
         # The first response, three failures at once, and one after which it waits.
         assert len(servers.calls) == 1 + cache_module.BACKOFF_AFTER + 1
 
-    run(test)
 
-
-def test_answers_that_nobody_refreshes() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+@pytest.mark.asyncio_loop  # the clock of uvloop counts whole milliseconds
+async def test_answers_that_nobody_refreshes() -> None:
+    async with running_cache() as (cache, servers):
         request = DatacentersRequest()
         assert (await cache.get(DATACENTERS, request))[0] == ["dc1"]
         value, meta = await cache.get(DATACENTERS, replace_(request, token="x"))
@@ -192,11 +184,9 @@ def test_answers_that_nobody_refreshes() -> None:
         assert forced == ["dc3"]
         assert len(servers.calls) == 3
 
-    run(test)
 
-
-def test_entries_nobody_asks_for_expire() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_entries_nobody_asks_for_expire() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(replace(HEALTH_SERVICES, ttl_s=0.02), REQUEST)
         await until(lambda: len(cache) == 0)
         servers.change()
@@ -204,24 +194,19 @@ def test_entries_nobody_asks_for_expire() -> None:
         await pass_iterations()
         assert len(servers.calls) == calls
 
-    run(test)
 
-
-def test_the_least_recently_asked_for_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_least_recently_asked_for_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_MAX", 2)
-
-    async def test(cache: Cache, _servers: Servers) -> None:
+    async with running_cache() as (cache, _):
         for name in ("a", "b", "a", "c"):
             await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name=name))
         assert len(cache) == 2
         assert (await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name="a")))[1].hit
         assert not (await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name="b")))[1].hit
 
-    run(test)
 
-
-def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
             await pass_iterations()
@@ -229,26 +214,21 @@ def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None
         assert len(servers.calls) == 1 + cache_module.UNREAD_UPDATES_MAX
         assert len(cache) == 0
 
-    run(test)
 
-
-def test_a_response_that_is_asked_for_between_changes_is_kept_fresh() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_a_response_that_is_asked_for_between_changes_is_kept_fresh() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
             servers.change()
             await pass_iterations()
             assert (await cache.get(HEALTH_SERVICES, REQUEST))[1].hit
 
-    run(test)
 
-
-def test_a_client_that_asks_for_much_makes_room_at_its_own_expense(
+async def test_a_client_that_asks_for_much_makes_room_at_its_own_expense(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_PER_CLIENT_MAX", 2)
-
-    async def test(cache: Cache, _servers: Servers) -> None:
+    async with running_cache() as (cache, _):
         client.set("10.0.0.1")
         await cache.get(HEALTH_SERVICES, REQUEST)
         client.set("10.0.0.2")
@@ -257,15 +237,12 @@ def test_a_client_that_asks_for_much_makes_room_at_its_own_expense(
         assert len(cache) == 3
         assert (await cache.get(HEALTH_SERVICES, REQUEST))[1].hit
 
-    run(test)
 
-
-def test_what_there_is_no_capacity_for_is_asked_of_the_servers(
+async def test_what_there_is_no_capacity_for_is_asked_of_the_servers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_PER_CLIENT_MAX", 1)
-
-    async def test(cache: Cache, servers: Servers) -> None:
+    async with running_cache() as (cache, servers):
         client.set("10.0.0.1")
         wait = replace_(REQUEST, min_query_index=5)
         waiting = asyncio.ensure_future(cache.get(HEALTH_SERVICES, wait))
@@ -275,33 +252,25 @@ def test_what_there_is_no_capacity_for_is_asked_of_the_servers(
         servers.change()
         assert (await waiting)[0].index == 6
 
-    run(test)
 
-
-def test_large_answers_make_room_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_answers_make_room_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_entries, "BYTES_MAX", 50_000)
-
-    async def test(cache: Cache, servers: Servers) -> None:
+    async with running_cache() as (cache, servers):
         servers.nodes = [CheckServiceNode(Node(node="n" * 20), NodeService())] * 100
         for name in "abcdef":
             await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name=name))
         assert 0 < len(cache) < 4
 
-    run(test)
 
-
-def test_a_long_tag_counts_wherever_it_stands(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_long_tag_counts_wherever_it_stands(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_entries, "BYTES_MAX", 1 << 20)
-
-    async def test(cache: Cache, servers: Servers) -> None:
+    async with running_cache() as (cache, servers):
         servers.nodes = [
             CheckServiceNode(Node(node="n"), NodeService(tags=["a", "x" * 60_000]))
         ] * 10
         for name in "abcdef":
             await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name=name))
         assert len(cache) == 1
-
-    run(test)
 
 
 def test_of_a_million_tags_only_a_few_are_measured() -> None:
@@ -319,10 +288,9 @@ def test_of_a_million_tags_only_a_few_are_measured() -> None:
     assert len(measured) <= 256
 
 
-def test_a_response_is_measured_without_encoding_it() -> None:
+async def test_a_response_is_measured_without_encoding_it() -> None:
     checks = [HealthCheck(service_tags=["x" * 60_000])] * 1024
-
-    async def test(cache: Cache, servers: Servers) -> None:
+    async with running_cache() as (cache, servers):
         servers.nodes = [CheckServiceNode(Node(node="n"), NodeService(), checks)] * 3
         tracemalloc.start()
         try:
@@ -331,18 +299,14 @@ def test_a_response_is_measured_without_encoding_it() -> None:
         finally:
             tracemalloc.stop()
 
-    run(test)
 
-
-def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
+    async with running_cache() as (cache, servers):
         servers.authorizer = Authorizer(NO_RULES, default_allow=False)
         for _ in range(2):
             _, meta = await cache.get(HEALTH_SERVICES, REQUEST)
             assert not meta.hit
         assert len(cache) == 0
-
-    run(test)
 
 
 def test_no_kind_of_answer_is_refreshed_for_a_token_without_permissions() -> None:
@@ -357,15 +321,13 @@ def test_no_kind_of_answer_is_refreshed_for_a_token_without_permissions() -> Non
             assert not kind.may_read(nothing, request), kind.name
 
 
-def test_fetches_of_an_entry_are_limited() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_fetches_of_an_entry_are_limited() -> None:
+    async with running_cache(CacheOptions(fetch_rate=0.5, fetch_burst=2)) as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(20):
             servers.change()
             await pass_iterations()
         assert len(servers.calls) == 2
-
-    run(test, CacheOptions(fetch_rate=0.5, fetch_burst=2))
 
 
 async def pass_iterations() -> None:
@@ -379,18 +341,16 @@ def replace_(request: Any, **changes: Any) -> Any:
     return type(request)(**{**fields, **changes})
 
 
-def test_a_token_that_is_gone_gets_nothing_from_memory() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_a_token_that_is_gone_gets_nothing_from_memory() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         servers.authorizer, servers.error = None, AclNotFoundError()
         with pytest.raises(AclNotFoundError):
             await cache.get(HEALTH_SERVICES, REQUEST)
 
-    run(test)
 
-
-def test_other_permissions_have_the_servers_asked_anew() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_other_permissions_have_the_servers_asked_anew() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         servers.authorizer = AllowAll()
         _, meta = await cache.get(HEALTH_SERVICES, REQUEST)
@@ -398,11 +358,9 @@ def test_other_permissions_have_the_servers_asked_anew() -> None:
         _, meta = await cache.get(HEALTH_SERVICES, REQUEST)
         assert meta.hit
 
-    run(test)
 
-
-def test_who_waited_is_authorized_again() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_who_waited_is_authorized_again() -> None:
+    async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         wait = {"min_query_index": 5, "max_query_time_ns": 20_000_000}
         waiting = asyncio.ensure_future(cache.get(HEALTH_SERVICES, replace_(REQUEST, **wait)))
@@ -411,44 +369,35 @@ def test_who_waited_is_authorized_again() -> None:
         with pytest.raises(AclNotFoundError):
             await waiting
 
-    run(test)
 
-
-def test_only_servers_resolve_a_token_that_is_unknown_here() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
+async def test_only_servers_resolve_a_token_that_is_unknown_here() -> None:
+    async with running_cache() as (cache, servers):
         servers.authorizer = None
         for _ in range(2):
             _, meta = await cache.get(HEALTH_SERVICES, REQUEST)
             assert not meta.hit
 
-    run(test)
 
-
-def test_long_requests_count_against_the_memory_of_the_cache(
+async def test_long_requests_count_against_the_memory_of_the_cache(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_entries, "BYTES_MAX", 1 << 20)
-
-    async def test(cache: Cache, _servers: Servers) -> None:
+    async with running_cache() as (cache, _):
         for number in range(50):
             await cache.get(HEALTH_SERVICES, replace(REQUEST, filter=f"{number:60000}"))
         assert 0 < len(cache) <= 8
 
-    run(test)
 
-
-def test_the_task_of_a_removed_entry_is_freed_without_the_garbage_collector() -> None:
-    async def test(cache: Cache, servers: Servers) -> None:
-        await cache.get(HEALTH_SERVICES, REQUEST)
-        await until(lambda: len(servers.calls) > 1)
-        (task,) = (weakref.ref(one) for one in asyncio.all_tasks() if "cache" in one.get_name())
-        cache._entries.remove(next(iter(cache._entries)))
-        for _ in range(20):
-            await asyncio.sleep(0)
-        assert task() is None
-
+async def test_the_task_of_a_removed_entry_is_freed_without_the_garbage_collector() -> None:
     gc.disable()
     try:
-        run(test)
+        async with running_cache() as (cache, servers):
+            await cache.get(HEALTH_SERVICES, REQUEST)
+            await until(lambda: len(servers.calls) > 1)
+            (task,) = (weakref.ref(one) for one in asyncio.all_tasks() if "cache" in one.get_name())
+            cache._entries.remove(next(iter(cache._entries)))
+            for _ in range(20):
+                await asyncio.sleep(0)
+            assert task() is None
     finally:
         gc.enable()

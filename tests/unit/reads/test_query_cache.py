@@ -54,123 +54,94 @@ class World:
         return (await reading).value.keys
 
 
-def test_a_caller_that_queries_the_same_gets_the_same_object() -> None:
-    async def run() -> None:
-        world = World()
-        first = await world.ask()
-        assert await world.ask(min_query_index=5, max_query_time_ns=9, token="t") is first
-        assert world.count == 1
-
-    asyncio.run(run())
+async def test_a_caller_that_queries_the_same_gets_the_same_object() -> None:
+    world = World()
+    first = await world.ask()
+    assert await world.ask(min_query_index=5, max_query_time_ns=9, token="t") is first
+    assert world.count == 1
 
 
-def test_what_differs_is_another_query() -> None:
-    async def run() -> None:
-        world, other = World(), AllowAll()
-        for _ in range(2):
-            await world.ask()
-            await world.ask("N")
-            await world.ask(who=other)
-            await world.ask(service_tags=["a"])
-            await world.ask(node_meta_filters={"k": "v"})
-            await world.ask(connect=True)
-            await world.ask(source=QuerySource(node="\udcff is no UTF-8"))
-        assert world.count == 7
-
-    asyncio.run(run())
-
-
-def test_a_commit_ends_what_was_shared() -> None:
-    async def run() -> None:
-        world = World()
+async def test_what_differs_is_another_query() -> None:
+    world, other = World(), AllowAll()
+    for _ in range(2):
         await world.ask()
-        world.write()
-        await world.ask()
-        assert world.count == 2
-
-    asyncio.run(run())
-
-
-def test_a_caller_that_queries_while_an_evaluation_is_in_flight_waits_for_it() -> None:
-    async def run() -> None:
-        world = World(steps=10)
-        answers = await asyncio.gather(*(world.ask() for _ in range(100)))
-        assert all(answer is answers[0] for answer in answers)
-        assert world.count == 1
-
-    asyncio.run(run())
+        await world.ask("N")
+        await world.ask(who=other)
+        await world.ask(service_tags=["a"])
+        await world.ask(node_meta_filters={"k": "v"})
+        await world.ask(connect=True)
+        await world.ask(source=QuerySource(node="\udcff is no UTF-8"))
+    assert world.count == 7
 
 
-def test_a_caller_that_queries_after_a_commit_does_not_get_what_began_before_it() -> None:
-    async def run() -> None:
-        world = World(steps=1000)
-        first = asyncio.create_task(world.ask())
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert world.count == 1
-        world.write()
-        assert await world.ask() == [2]
-        assert await first == [1]
+async def test_a_commit_ends_what_was_shared() -> None:
+    world = World()
+    await world.ask()
+    world.write()
+    await world.ask()
+    assert world.count == 2
 
-    asyncio.run(run())
+
+async def test_a_caller_that_queries_while_an_evaluation_is_in_flight_waits_for_it() -> None:
+    world = World(steps=10)
+    answers = await asyncio.gather(*(world.ask() for _ in range(100)))
+    assert all(answer is answers[0] for answer in answers)
+    assert world.count == 1
+
+
+async def test_a_caller_that_queries_after_a_commit_does_not_get_what_began_before_it() -> None:
+    world = World(steps=1000)
+    first = asyncio.create_task(world.ask())
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert world.count == 1
+    world.write()
+    assert await world.ask() == [2]
+    assert await first == [1]
 
 
 @pytest.mark.parametrize("others", [0, 1])
-def test_an_evaluation_goes_on_only_while_somebody_waits(
+async def test_an_evaluation_goes_on_only_while_somebody_waits(
     others: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(single_flight, "LINGER_S", 0.0)
-
-    async def run() -> None:
-        world = World(steps=50)
-        tasks = [asyncio.create_task(world.ask()) for _ in range(1 + others)]
+    world = World(steps=50)
+    tasks = [asyncio.create_task(world.ask()) for _ in range(1 + others)]
+    await asyncio.sleep(0)
+    tasks[0].cancel()
+    await asyncio.wait(tasks)
+    for _ in range(100):
         await asyncio.sleep(0)
-        tasks[0].cancel()
-        await asyncio.wait(tasks)
-        for _ in range(100):
-            await asyncio.sleep(0)
-        assert world.ended == others
-        assert running_scheduler().computations == 0
-
-    asyncio.run(run())
+    assert world.ended == others
+    assert running_scheduler().computations == 0
 
 
-def test_memory_is_bounded() -> None:
-    async def run() -> None:
-        world = World()
-        for number in range(3 * ENTRIES_MAX):
-            await world.ask(service_name=str(number))
-        assert len(world.reads) <= ENTRIES_MAX
-
-    asyncio.run(run())
+async def test_memory_is_bounded() -> None:
+    world = World()
+    for number in range(3 * ENTRIES_MAX):
+        await world.ask(service_name=str(number))
+    assert len(world.reads) <= ENTRIES_MAX
 
 
-def test_responses_with_many_rows_are_not_all_kept() -> None:
+async def test_responses_with_many_rows_are_not_all_kept() -> None:
     """Each of 512 different queries for 50,000 keys would have a list of its own."""
+    world = World()
 
-    async def run() -> None:
-        world = World()
+    def many(_acl: object) -> Steps[QueryResult[IndexedKeyList]]:
+        yield
+        return QueryResult(
+            7, IndexedKeyList(keys=[""] * (ROWS_MAX // 3)), world.store.autopilot().watch
+        )
 
-        def many(_acl: object) -> Steps[QueryResult[IndexedKeyList]]:
-            yield
-            return QueryResult(
-                7, IndexedKeyList(keys=[""] * (ROWS_MAX // 3)), world.store.autopilot().watch
-            )
-
-        world.evaluate = many  # type: ignore[method-assign]
-        for number in range(20):
-            await world.ask(service_name=str(number))
-            assert len(world.reads) <= 5
-
-    asyncio.run(run())
+    world.evaluate = many  # type: ignore[method-assign]
+    for number in range(20):
+        await world.ask(service_name=str(number))
+        assert len(world.reads) <= 5
 
 
-def test_a_query_with_very_many_items_is_neither_compared_nor_kept() -> None:
-    async def run() -> None:
-        world = World()
-        await world.ask(service_tags=["a"] * (REQUEST_BYTES_MAX))
-        assert len(world.reads) == 0
-        await world.ask(service_tags=["a"] * 100)
-        assert len(world.reads) == 1
-
-    asyncio.run(run())
+async def test_a_query_with_very_many_items_is_neither_compared_nor_kept() -> None:
+    world = World()
+    await world.ask(service_tags=["a"] * (REQUEST_BYTES_MAX))
+    assert len(world.reads) == 0
+    await world.ask(service_tags=["a"] * 100)
+    assert len(world.reads) == 1

@@ -23,11 +23,9 @@ from proconsul.rpc.table import (
     Empty,
     Endpoint,
     EndpointTable,
-    Method,
 )
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 
 HERE = kv.KeyRequest(datacenter="dc1", key="a")
@@ -156,7 +154,3 @@ def new_forwarder(
     )
     config = ForwardConfig(datacenter, "dc1", hold_s)
     return Forwarder(config, server, table, Metrics(), random.Random(0))
-
-
-def called(forwarder: Forwarder, method: Method, request: Any) -> Any:
-    return virtual_time.run(forwarder.call(method, request))

@@ -29,7 +29,6 @@ from proconsul.rpc.table import (
 from proconsul.runtime import scheduler as turns_module
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.util.errors import WireError
 from tests.unit.rpc.forward_support import (
     ANSWER,
@@ -37,8 +36,10 @@ from tests.unit.rpc.forward_support import (
     FakeServer,
 )
 
+pytestmark = pytest.mark.virtual_time
 
-def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
+
+async def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
     async def get(_request: Any, _call: Call) -> Any:
         clients.append(client.get())
         return ANSWER
@@ -49,7 +50,7 @@ def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
     config = ForwardConfig("dc1", "dc1", acls=True)
     forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
     for token in ("real", "invented"):
-        virtual_time.run(forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER))
+        await forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER)
     assert clients == [("192.0.2.1", "real"), ANONYMOUS]
 
 
@@ -82,79 +83,67 @@ async def _start_calls(
     return calls
 
 
-def test_what_requests_expand_to_is_limited_over_all_streams(
+async def test_what_requests_expand_to_is_limited_over_all_streams(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
-
-    async def test() -> None:
-        waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
-        assert len(body) < 40_000
-        forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _start_calls(forwarder, body, 6)
-        release.set()
-        results = await asyncio.gather(*calls, return_exceptions=True)
-        assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 2
-        assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), (
-            "there is capacity again"
-        )
-
-    virtual_time.run(test())
+    waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
+    assert len(body) < 40_000
+    forwarder = _waiting_forwarder(waits_ns, release)
+    calls = await _start_calls(forwarder, body, 6)
+    release.set()
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 2
+    assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), "there is capacity again"
 
 
 @pytest.mark.parametrize("items", [400, 1000], ids=["below 2 KiB", "above"])
-def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
+async def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
     monkeypatch: pytest.MonkeyPatch, items: int
 ) -> None:
     monkeypatch.setattr(admission, "WAITING_BYTES_MAX", 64 << 10)
-
-    async def test() -> list[int]:
-        waits_ns, release = list[int](), asyncio.Event()
-        forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _start_calls(forwarder, _large_query(items), 2)
-        calls += await _start_calls(forwarder, _large_query(10), 1)
-        release.set()
-        await asyncio.gather(*calls)
-        await asyncio.gather(*await _start_calls(forwarder, _large_query(items), 1))
-        return waits_ns
-
-    first, second, small, later = virtual_time.run(test())
+    waits_ns, release = list[int](), asyncio.Event()
+    forwarder = _waiting_forwarder(waits_ns, release)
+    calls = await _start_calls(forwarder, _large_query(items), 2)
+    calls += await _start_calls(forwarder, _large_query(10), 1)
+    release.set()
+    await asyncio.gather(*calls)
+    await asyncio.gather(*await _start_calls(forwarder, _large_query(items), 1))
+    first, second, small, later = waits_ns
     assert first == small == later == 0, "they wait for the default time"
     assert 0 < second <= 1e9
 
 
-def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_addresses(
+async def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_addresses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
-
-    async def test() -> list[bool]:
-        release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
-        forwarder = _waiting_forwarder([], release, acls=True)
-        for number, token in enumerate([""] * 8 + ["real"]):
-            body, peer = _large_query(8000, token), PeerInfo((f"192.0.2.{number}", 99))
-            calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, peer)))
-            await asyncio.sleep(1)
-        release.set()
-        results = await asyncio.gather(*calls, return_exceptions=True)
-        return [isinstance(result, BusyError) for result in results]
-
-    assert virtual_time.run(test()) == [False] * 4 + [True] * 4 + [False]
+    release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
+    forwarder = _waiting_forwarder([], release, acls=True)
+    for number, token in enumerate([""] * 8 + ["real"]):
+        body, peer = _large_query(8000, token), PeerInfo((f"192.0.2.{number}", 99))
+        calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, peer)))
+        await asyncio.sleep(1)
+    release.set()
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 4 + [
+        False
+    ]
 
 
-def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
+async def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
     response = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
     decoding = decode_response(methods.TXN_APPLY, encode(response))
-    assert virtual_time.run(decoding) == response
+    assert await decoding == response
 
 
 @pytest.mark.parametrize(
     "ops", [["x" * 1000] * 2000, ["x" * 70_000], [0] * 17_000], ids=["2 MB", "70 kB", "values"]
 )
-def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list[object]) -> None:
+async def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list[object]) -> None:
     async def permissions(token: str) -> Authorizer:
         return Authorizer(NO_RULES, default_allow=token == "writer")
 
@@ -166,14 +155,14 @@ def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list[objec
     for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
         body = encode({"Ops": ops, "Token": token})  # these are not operations
         with pytest.raises(error):
-            virtual_time.run(forwarder.dispatch("Txn.Apply", body, PEER))
+            await forwarder.dispatch("Txn.Apply", body, PEER)
 
 
 async def _never(_request: Any, _call: Call) -> Any:
     raise AssertionError("the handler was called")
 
 
-def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
+async def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def long_answer(_request: Any, _call: Call) -> Any:
@@ -184,4 +173,4 @@ def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
     server = FakeServer(is_leader=True)
     forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):
-        virtual_time.run(forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER))
+        await forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import AsyncIterator, Hashable
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -22,11 +23,13 @@ from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.budget import Account, ByteBudget
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.batch import CALLS_MAX, OFFER, OFFER_METHOD, BatchCall, encode_batch
 from tests.support.memory_stream import memory_pair
 from tests.support.rpc_support import Service, soon
+
+pytestmark = pytest.mark.virtual_time
+
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 LONG = encode("x" * 600_000)
@@ -78,24 +81,22 @@ class Link:
         return await self.service.dispatch(method, fixed.get(method, body), peer)
 
 
-def run(scenario: Callable[[Link], Awaitable[None]], *, knows_batches: bool = True) -> None:
-    async def main() -> None:
-        async with TaskScope("server") as scope:
-            link = Link(scope, knows_batches=knows_batches)
-            for _ in range(2):
-                await link.call("Test.Echo")
-                await asyncio.sleep(1)
-            link.streams = 0
-            await scenario(link)
-            await link.pool.aclose()
-        assert not link.service.shared.unsent.total
-
-    virtual_time.run(main())
+@asynccontextmanager
+async def linked(*, knows_batches: bool = True) -> AsyncIterator[Link]:
+    async with TaskScope("server") as scope:
+        link = Link(scope, knows_batches=knows_batches)
+        for _ in range(2):
+            await link.call("Test.Echo")
+            await asyncio.sleep(1)
+        link.streams = 0
+        yield link
+        await link.pool.aclose()
+    assert not link.service.shared.unsent.total
 
 
 @pytest.mark.parametrize("knows_batches", [True, False])
-def test_only_a_server_that_accepts_the_offer_gets_batches(knows_batches: bool) -> None:
-    async def scenario(link: Link) -> None:
+async def test_only_a_server_that_accepts_the_offer_gets_batches(knows_batches: bool) -> None:
+    async with linked(knows_batches=knows_batches) as link:
         bodies = [encode(number) for number in range(100)]
         assert await asyncio.gather(*(link.call("Test.Echo", body) for body in bodies)) == bodies
         assert (link.streams == 0) is knows_batches
@@ -103,23 +104,21 @@ def test_only_a_server_that_accepts_the_offer_gets_batches(knows_batches: bool) 
         response = await link.call("KVS.Get", ConditionalBody.of(b"\x01", b"current"))
         assert response == (NOT_MODIFIED if knows_batches else b"\x01")
 
-    run(scenario, knows_batches=knows_batches)
-
 
 @pytest.mark.parametrize("slow", [1, 2 * CALLS_MAX])
-def test_slow_calls_delay_no_other_and_end_on_both_sides_at_their_deadline(slow: int) -> None:
-    async def scenario(link: Link) -> None:
+async def test_slow_calls_delay_no_other_and_end_on_both_sides_at_their_deadline(slow: int) -> None:
+    async with linked() as link:
         waiting = [link.call("Test.Slow", timeout_s=5) for _ in range(slow)]
         assert await link.call("Test.Echo", timeout_s=0.1) == b"\x01"
         await asyncio.sleep(5.1)
         assert all(isinstance(call.exception(), DeadlineError) for call in waiting)
         assert link.service.cancelled == slow
 
-    run(scenario)
-
 
 @pytest.mark.parametrize("seed", range(3))
-def test_any_mix_of_calls_and_cancellations_gives_each_caller_its_own_outcome(seed: int) -> None:
+async def test_any_mix_of_calls_and_cancellations_gives_each_caller_its_own_outcome(
+    seed: int,
+) -> None:
     rng = random.Random(seed)
     outcomes = {
         "KVS.List": LONG, "Test.Fail": "no such thing", "Test.LongError": "é" * 100_000,
@@ -139,27 +138,23 @@ def test_any_mix_of_calls_and_cancellations_gives_each_caller_its_own_outcome(se
             shown = str(outcome) if isinstance(outcome, RemoteError) else outcome
             assert shown == outcomes.get(method, body)
 
-    async def scenario(link: Link) -> None:
+    async with linked() as link:
         before = len(link.session.core)
         await asyncio.gather(*(caller(link) for _ in range(10)))
         await asyncio.sleep(1)
         assert (link.streams, len(link.session.core)) == (0, before)
 
-    run(scenario)
 
-
-def test_a_long_response_is_computed_once_and_charged_to_its_caller() -> None:
-    async def scenario(link: Link) -> None:
+async def test_a_long_response_is_computed_once_and_charged_to_its_caller() -> None:
+    async with linked() as link:
         with Account(ByteBudget[Hashable](1 << 30)) as account:
             assert await link.pool.rpc(S1, "KVS.List", b"\x80", soon(10)) == LONG
         assert account.size > len(LONG) // 2
         assert link.service.calls.count("KVS.List") == 1
 
-    run(scenario)
 
-
-def test_a_lost_connection_leaves_the_outcome_unknown() -> None:
-    async def scenario(link: Link) -> None:
+async def test_a_lost_connection_leaves_the_outcome_unknown() -> None:
+    async with linked() as link:
         call = link.call("Test.Slow")
         await asyncio.sleep(1)
         link.session.abort()
@@ -168,19 +163,15 @@ def test_a_lost_connection_leaves_the_outcome_unknown() -> None:
         assert not failure.value.safe_to_retry
         assert link.service.calls.count("Test.Slow") == 1
 
-    run(scenario)
-
 
 @pytest.mark.parametrize("closes", [True, False])
-def test_a_write_that_was_given_up_before_the_server_read_it_is_dropped(closes: bool) -> None:
-    async def scenario(link: Link) -> None:
+async def test_a_write_that_was_given_up_before_the_server_read_it_is_dropped(closes: bool) -> None:
+    async with linked() as link:
         stream = await link.raw_stream()
         stream.write_nowait(encode_batch([BatchCall(1, "KVS.Apply", b"\x80")]))
         await (stream.aclose() if closes else stream.write(encode_batch([BatchCall(1)])))
         await asyncio.sleep(1)
         assert "KVS.Apply" not in link.service.calls
-
-    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -195,28 +186,24 @@ def test_a_write_that_was_given_up_before_the_server_read_it_is_dropped(closes: 
     ],
     ids=["many", "same number", "long call", "cancellations", "empty", "long message"],
 )
-def test_a_caller_that_breaks_the_limits_loses_its_stream(data: bytes) -> None:
-    async def scenario(link: Link) -> None:
+async def test_a_caller_that_breaks_the_limits_loses_its_stream(data: bytes) -> None:
+    async with linked() as link:
         stream = await link.raw_stream()
         await stream.write(data)
         await asyncio.sleep(1)
         assert stream.broken
 
-    run(scenario)
 
-
-def test_a_connection_has_one_batch_stream() -> None:
-    async def scenario(link: Link) -> None:
+async def test_a_connection_has_one_batch_stream() -> None:
+    async with linked() as link:
         first = await link.raw_stream()
         second = await link.raw_stream(first.session)
         await asyncio.sleep(1)
         assert (first.broken, second.broken) == (False, True)
 
-    run(scenario)
 
-
-def test_unread_replies_are_counted_and_end_the_stream() -> None:
-    async def scenario(link: Link) -> None:
+async def test_unread_replies_are_counted_and_end_the_stream() -> None:
+    async with linked() as link:
         stream = await link.raw_stream()
         for number in range(100):
             await stream.write(encode_batch([BatchCall(number, "Test.Echo", bytes(4000))]))
@@ -224,8 +211,6 @@ def test_unread_replies_are_counted_and_end_the_stream() -> None:
         assert link.service.shared.unsent.total > 100_000
         await asyncio.sleep(61)
         assert stream.broken
-
-    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -237,17 +222,14 @@ def test_unread_replies_are_counted_and_end_the_stream() -> None:
         ([True, False, True], False),
     ],
 )
-def test_writes_wait_unless_alone_or_enough_or_beside_a_read(
+async def test_writes_wait_unless_alone_or_enough_or_beside_a_read(
     corked: list[bool], waits: bool
 ) -> None:
-    async def main() -> None:
-        messages = list[bytes]()
-        outbox = Outbox(messages.append)
-        for is_corked in corked:
-            outbox.add(BatchCall(1), corked=is_corked)
-        await asyncio.sleep(0)
-        assert (not messages) is waits
-        await asyncio.sleep(0.001)
-        assert messages == [encode_batch([BatchCall(1)] * len(corked))]
-
-    virtual_time.run(main())
+    messages = list[bytes]()
+    outbox = Outbox(messages.append)
+    for is_corked in corked:
+        outbox.add(BatchCall(1), corked=is_corked)
+    await asyncio.sleep(0)
+    assert (not messages) is waits
+    await asyncio.sleep(0.001)
+    assert messages == [encode_batch([BatchCall(1)] * len(corked))]

@@ -13,7 +13,6 @@ from proconsul.rpc.routing.cross_dc import CALL_S, deadline_of
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
-from proconsul.testing import virtual_time
 from proconsul.util.steps import run_to_completion
 from tests.support.scheduling import one_step_at_a_time
 
@@ -54,138 +53,116 @@ def test_waits_are_bounded_and_jittered() -> None:
         assert least <= min(waits) < max(waits) <= most
 
 
-def test_answers_immediately_without_an_index_or_with_an_old_one() -> None:
-    async def run() -> None:
-        table = _Table(5)
-        assert await block(table.query, 0, 60.0) == (5, "value 5")
-        assert await block(table.query, 4, 60.0) == (5, "value 5")
-        assert (await block(_Table(0).query, 0, 60.0))[0] == 1  # never 0
-
-    asyncio.run(run())
+async def test_answers_immediately_without_an_index_or_with_an_old_one() -> None:
+    table = _Table(5)
+    assert await block(table.query, 0, 60.0) == (5, "value 5")
+    assert await block(table.query, 4, 60.0) == (5, "value 5")
+    assert (await block(_Table(0).query, 0, 60.0))[0] == 1  # never 0
 
 
-def test_waits_for_a_newer_index_through_false_alarms() -> None:
-    async def run() -> None:
-        table = _Table(5)
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
-        await asyncio.sleep(0)
-        table.commit(5)
-        await asyncio.sleep(0.001)
-        assert not waiting.done()
-        assert table.evaluated == 2
-        table.commit(6)
-        assert await waiting == (6, "value 6")
-        assert not table.callbacks
-
-    virtual_time.run(run())
+@pytest.mark.virtual_time
+async def test_waits_for_a_newer_index_through_false_alarms() -> None:
+    table = _Table(5)
+    waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
+    await asyncio.sleep(0)
+    table.commit(5)
+    await asyncio.sleep(0.001)
+    assert not waiting.done()
+    assert table.evaluated == 2
+    table.commit(6)
+    assert await waiting == (6, "value 6")
+    assert not table.callbacks
 
 
 @pytest.mark.parametrize("index", [2, 5, 8])
-def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
-    async def run() -> None:
-        store = Store()
-        store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"old")))
-        waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), 5, 60.0))
+async def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
+    store = Store()
+    store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"old")))
+    waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), 5, 60.0))
+    await asyncio.sleep(0)
+    other = Store()
+    other.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"restored")))
+    store.replace_all(other.tables)
+    found, row = await asyncio.wait_for(waiting, 10)
+    assert row is not None
+    assert (found, row.value) == (index, b"restored")
+    # Whoever asks of the restored state waits for its next change.
+    waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), index, 60.0))
+    await asyncio.sleep(0)
+    store.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("other")))
+    store.write(index + 1, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"new")))
+    assert (await asyncio.wait_for(waiting, 10))[0] == index + 1
+
+
+@pytest.mark.virtual_time
+async def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
+    table = _Table(3)
+    waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
+    await asyncio.sleep(0)
+    for index in (4, 5):
+        table.commit(index)
+        await asyncio.sleep(0.001)
+        assert not waiting.done()
+    table.commit(6)
+    assert await waiting == (6, "value 6")
+
+
+async def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
+    table = _Table(5)
+    assert await block(table.query, 5, 0.01) == (5, "value 5")
+    assert not table.callbacks
+    waiting = asyncio.get_running_loop().create_task(block(table.query, 9, 60.0))
+    await asyncio.sleep(0)
+    assert table.callbacks
+    waiting.cancel()
+    await asyncio.wait([waiting])
+    assert not table.callbacks
+
+
+async def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
+    table = _Table(5)
+    waiting = [asyncio.create_task(block(table.query, 5, 0.01)) for _ in range(400)]
+    await asyncio.sleep(0)
+    one_step_at_a_time()
+    asyncio.get_running_loop().call_soon(time.sleep, 0.02)
+    most = before = 0
+    while before < len(waiting):
         await asyncio.sleep(0)
-        other = Store()
-        other.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"restored")))
-        store.replace_all(other.tables)
-        found, row = await asyncio.wait_for(waiting, 10)
-        assert row is not None
-        assert (found, row.value) == (index, b"restored")
-        # Whoever asks of the restored state waits for its next change.
-        waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), index, 60.0))
-        await asyncio.sleep(0)
-        store.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("other")))
-        store.write(index + 1, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"new")))
-        assert (await asyncio.wait_for(waiting, 10))[0] == index + 1
-
-    asyncio.run(run())
+        done = sum(map(asyncio.Task.done, waiting))
+        most, before = max(most, done - before), done
+    assert most < len(waiting) // 2
 
 
-def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
-    async def run() -> None:
-        table = _Table(3)
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
-        await asyncio.sleep(0)
-        for index in (4, 5):
-            table.commit(index)
-            await asyncio.sleep(0.001)
-            assert not waiting.done()
-        table.commit(6)
-        assert await waiting == (6, "value 6")
-
-    virtual_time.run(run())
-
-
-def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
-    async def run() -> None:
-        table = _Table(5)
-        assert await block(table.query, 5, 0.01) == (5, "value 5")
-        assert not table.callbacks
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 9, 60.0))
-        await asyncio.sleep(0)
-        assert table.callbacks
-        waiting.cancel()
-        await asyncio.wait([waiting])
-        assert not table.callbacks
-
-    asyncio.run(run())
-
-
-def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
-    async def run() -> None:
-        table = _Table(5)
-        waiting = [asyncio.create_task(block(table.query, 5, 0.01)) for _ in range(400)]
-        await asyncio.sleep(0)
-        one_step_at_a_time()
-        asyncio.get_running_loop().call_soon(time.sleep, 0.02)
-        most = before = 0
-        while before < len(waiting):
-            await asyncio.sleep(0)
-            done = sum(map(asyncio.Task.done, waiting))
-            most, before = max(most, done - before), done
-        assert most < len(waiting) // 2
-
-    asyncio.run(run())
-
-
-def test_a_response_that_takes_long_is_not_made_anew_for_changes_of_something_else() -> None:
+async def test_a_response_that_takes_long_is_not_made_anew_for_changes_of_something_else() -> None:
     """It once was, without a pause: each evaluation was overtaken by the next write."""
+    store, evaluated = Store(), 0
+    store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k/1", b"old")))
 
-    async def run() -> None:
-        store, evaluated = Store(), 0
-        store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k/1", b"old")))
+    async def slow() -> QueryResult[list[DirEntry]]:
+        nonlocal evaluated
+        evaluated += 1
+        response = run_to_completion(store.kv.entries("k/"))
+        await asyncio.sleep(0)
+        store.write(5 + evaluated, lambda tx: kv.set_entry(tx, DirEntry.of(f"x{evaluated}")))
+        return response
 
-        async def slow() -> QueryResult[list[DirEntry]]:
-            nonlocal evaluated
-            evaluated += 1
-            response = run_to_completion(store.kv.entries("k/"))
-            await asyncio.sleep(0)
-            store.write(5 + evaluated, lambda tx: kv.set_entry(tx, DirEntry.of(f"x{evaluated}")))
-            return response
-
-        waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0))
-        for _ in range(100):
-            await asyncio.sleep(0)
-        assert evaluated == 1
-        store.write(50, lambda tx: kv.set_entry(tx, DirEntry.of("k/1", b"new")))
-        assert (await asyncio.wait_for(waiting, 10))[0] == 50
-
-    asyncio.run(run())
+    waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0))
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert evaluated == 1
+    store.write(50, lambda tx: kv.set_entry(tx, DirEntry.of("k/1", b"new")))
+    assert (await asyncio.wait_for(waiting, 10))[0] == 50
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("leader_at_s", [0, 7])
-def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_leader(
+async def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_leader(
     leader_at_s: int,
 ) -> None:
-    async def run() -> None:
-        clock = asyncio.get_running_loop().time
-        result = await block(_Table(5).query, 400, 600.0, lambda: clock() >= leader_at_s)
-        assert result == (5, "value 5")
-        assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
-
-    virtual_time.run(run())
+    clock = asyncio.get_running_loop().time
+    result = await block(_Table(5).query, 400, 600.0, lambda: clock() >= leader_at_s)
+    assert result == (5, "value 5")
+    assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
 
 
 @pytest.mark.parametrize(("asked_s", "longest_s"), [(0, 1700), (16, 17), (9000, 3400)])

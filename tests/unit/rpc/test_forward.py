@@ -35,7 +35,6 @@ from proconsul.rpc.table import (
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.runtime.scheduler import budget_s
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
@@ -48,38 +47,37 @@ from tests.unit.rpc.forward_support import (
     WRITE,
     FakeServer,
     LostError,
-    called,
     new_forwarder,
     server_at,
 )
 
+pytestmark = pytest.mark.virtual_time
 
-def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
+
+async def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
     budgets: list[float] = []
 
     def on_apply() -> None:
         budgets.append(budget_s.get())
 
-    called(
-        new_forwarder(FakeServer(is_leader=True), on_apply=on_apply),
-        methods.KVS_APPLY,
-        kv.KVSRequest(),
+    await new_forwarder(FakeServer(is_leader=True), on_apply=on_apply).call(
+        methods.KVS_APPLY, kv.KVSRequest()
     )
     assert budgets == [Cost.WRITE.computing_s]
 
 
-def test_the_leader_answers_itself_from_process_and_network() -> None:
+async def test_the_leader_answers_itself_from_process_and_network() -> None:
     server = FakeServer(is_leader=True)
     forwarder = new_forwarder(server)
-    assert called(forwarder, methods.KVS_GET, HERE) == ANSWER
+    assert await forwarder.call(methods.KVS_GET, HERE) == ANSWER
     assert forwarder.try_call(methods.KVS_GET, HERE) == ANSWER
-    body = virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
+    body = await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
     assert decode(b"".join(body), kv.IndexedDirEntries) == ANSWER
     assert not server.sent
 
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
-def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
+async def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
     datacenter: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 8)
@@ -97,17 +95,14 @@ def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
         except BusyError:
             return False
 
-    async def test() -> None:
-        flood = asyncio.gather(*(is_answered("greedy", 7) for _ in range(20)))
-        others = asyncio.gather(is_answered("modest", 7), is_answered("greedy", 0))
-        assert sum(await flood) == 4
-        assert all(await others)
-        assert await is_answered("greedy", 7)
-
-    virtual_time.run(test())
+    flood = asyncio.gather(*(is_answered("greedy", 7) for _ in range(20)))
+    others = asyncio.gather(is_answered("modest", 7), is_answered("greedy", 0))
+    assert sum(await flood) == 4
+    assert all(await others)
+    assert await is_answered("greedy", 7)
 
 
-def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
+async def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 64)
@@ -121,10 +116,7 @@ def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
         results = await asyncio.gather(*calls, return_exceptions=True)
         return sum(not isinstance(result, BusyError) for result in results)
 
-    async def test() -> None:
-        assert await asyncio.gather(*map(answered, "abcd")) == [32, 16, 8, 4]
-
-    virtual_time.run(test())
+    assert await asyncio.gather(*map(answered, "abcd")) == [32, 16, 8, 4]
 
 
 def test_the_limit_of_forwarded_queries_follows_that_of_connections() -> None:
@@ -133,7 +125,7 @@ def test_the_limit_of_forwarded_queries_follows_that_of_connections() -> None:
     assert limits[2] > 10**9
 
 
-def test_malformed_calls_are_the_callers_fault() -> None:
+async def test_malformed_calls_are_the_callers_fault() -> None:
     forwarder = new_forwarder(FakeServer(is_leader=True))
     for name, text in (
         ("KVS.Nothing", "rpc: can't find method KVS.Nothing"),
@@ -141,9 +133,9 @@ def test_malformed_calls_are_the_callers_fault() -> None:
         ("nonsense", "rpc: service/method request ill-formed: nonsense"),
     ):
         with pytest.raises(UnknownMethod, match=text):
-            virtual_time.run(forwarder.dispatch(name, b"", PEER))
+            await forwarder.dispatch(name, b"", PEER)
     with pytest.raises(WireError):
-        virtual_time.run(forwarder.dispatch("KVS.Get", b"\xc1", PEER))
+        await forwarder.dispatch("KVS.Get", b"\xc1", PEER)
 
 
 def test_what_has_to_wait_is_not_tried() -> None:
@@ -156,10 +148,10 @@ def test_what_has_to_wait_is_not_tried() -> None:
         assert forwarder.try_call(methods.KVS_GET, request) is None
 
 
-def test_followers_forward_and_answer_stale_reads_once_in_step() -> None:
+async def test_followers_forward_and_answer_stale_reads_once_in_step() -> None:
     server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
     forwarder = new_forwarder(server)
-    assert called(forwarder, methods.KVS_GET, HERE) == ANSWER
+    assert await forwarder.call(methods.KVS_GET, HERE) == ANSWER
     assert server.sent == [(server_at("s1"), "KVS.Get", encode(HERE))]
     stale = kv.KeyRequest(datacenter="dc1", key="a", allow_stale=True)
     assert forwarder.try_call(methods.KVS_GET, stale) == ANSWER
@@ -176,58 +168,47 @@ def test_followers_forward_and_answer_stale_reads_once_in_step() -> None:
     ],
     ids=["read", "blocking query", "write"],
 )
-def test_only_reads_that_do_not_block_share_a_request(
+async def test_only_reads_that_do_not_block_share_a_request(
     method: Method, request_: Any, sent: int
 ) -> None:
-    async def main() -> None:
-        server = FakeServer(
-            led_by=server_at("s1"), outcomes=[encode(ANSWER if method.is_read else True)]
-        )
-        server.before_send = lambda _: asyncio.sleep(0.001)
-        forwarder = new_forwarder(server)
-        await asyncio.gather(*(forwarder.call(method, request_) for _ in range(5)))
-        assert len(server.sent) == sent
-
-    virtual_time.run(main())
+    server = FakeServer(
+        led_by=server_at("s1"), outcomes=[encode(ANSWER if method.is_read else True)]
+    )
+    server.before_send = lambda _: asyncio.sleep(0.001)
+    forwarder = new_forwarder(server)
+    await asyncio.gather(*(forwarder.call(method, request_) for _ in range(5)))
+    assert len(server.sent) == sent
 
 
-def test_without_a_leader_calls_are_held_and_then_refused() -> None:
+async def test_without_a_leader_calls_are_held_and_then_refused() -> None:
     server = FakeServer()
     forwarder = new_forwarder(server, hold_s=0.05)
     with pytest.raises(errors.NoLeaderError):
-        called(forwarder, methods.KVS_GET, HERE)
-
-    async def elected() -> Any:
-        asyncio.get_running_loop().call_later(0.02, setattr, server, "is_leader", True)
-        return await new_forwarder(server, hold_s=5.0).call(methods.KVS_GET, HERE)
-
-    assert virtual_time.run(elected()) == ANSWER
+        await forwarder.call(methods.KVS_GET, HERE)
+    asyncio.get_running_loop().call_later(0.02, setattr, server, "is_leader", True)
+    assert (await new_forwarder(server, hold_s=5.0).call(methods.KVS_GET, HERE)) == ANSWER
     server.is_leaving = True
     with pytest.raises(errors.NoLeaderError):
-        called(forwarder, methods.KVS_GET, HERE)
+        await forwarder.call(methods.KVS_GET, HERE)
 
 
 @pytest.mark.parametrize(
     ("method", "answer"), [(methods.KVS_GET, ANSWER), (methods.KVS_APPLY, True)]
 )
-def test_a_leader_answers_once_it_has_applied_what_others_committed(
+async def test_a_leader_answers_once_it_has_applied_what_others_committed(
     method: Method, answer: Any
 ) -> None:
     server = FakeServer(is_leader=True, whole=False, led_by=server_at("s1"))
     forwarder = new_forwarder(server, hold_s=30.0)
     request = HERE if method == methods.KVS_GET else LOCAL_WRITE
-
-    async def main() -> None:
-        held = asyncio.ensure_future(forwarder.call(method, request))
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert not held.done()
-        server.whole = True
-        forwarder.leader_changed()
-        assert await asyncio.wait_for(held, 5) == answer
-        assert server.sent == []
-
-    virtual_time.run(main())
+    held = asyncio.ensure_future(forwarder.call(method, request))
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not held.done()
+    server.whole = True
+    forwarder.leader_changed()
+    assert await asyncio.wait_for(held, 5) == answer
+    assert server.sent == []
 
 
 @pytest.mark.parametrize(
@@ -246,7 +227,7 @@ def test_a_leader_answers_once_it_has_applied_what_others_committed(
         (TimeoutError(), False, True),
     ],
 )
-def test_only_what_cannot_happen_twice_is_repeated(
+async def test_only_what_cannot_happen_twice_is_repeated(
     failure: Exception, *, write_again: bool, read_again: bool
 ) -> None:
     for name, request, answer, again in (
@@ -255,10 +236,10 @@ def test_only_what_cannot_happen_twice_is_repeated(
     ):
         server = FakeServer(led_by=server_at("s1"), outcomes=[failure, encode(answer)])
         if again:
-            assert called(new_forwarder(server), name, request) == answer
+            assert await new_forwarder(server).call(name, request) == answer
         else:
             with pytest.raises(ProconsulError) as raised:
-                called(new_forwarder(server), name, request)
+                await new_forwarder(server).call(name, request)
             answered = str(failure) == "rpc error: something else"
             assert errors.is_outcome_unknown(raised.value) is (
                 name == methods.KVS_APPLY and not answered
@@ -268,19 +249,19 @@ def test_only_what_cannot_happen_twice_is_repeated(
 
 
 @pytest.mark.parametrize("refusal", [NotLeader(), TransferInProgress()])
-def test_a_leader_that_lost_the_lead_meanwhile_passes_the_call_on(refusal: Exception) -> None:
+async def test_a_leader_that_lost_the_lead_meanwhile_passes_the_call_on(refusal: Exception) -> None:
     server = FakeServer(is_leader=True, outcomes=[encode(True)])
 
     def refuse() -> None:
         server.is_leader, server.led_by = False, server_at("s2")
         raise refusal
 
-    assert called(new_forwarder(server, on_apply=refuse), methods.KVS_APPLY, LOCAL_WRITE) is True
+    assert await new_forwarder(server, on_apply=refuse).call(methods.KVS_APPLY, LOCAL_WRITE) is True
     assert [to.node for to, _, _ in server.sent] == ["s2"]
 
 
 @pytest.mark.parametrize("loss", [LeadershipLost(), ApplyTimeout("apply"), Halted("raft halted")])
-def test_a_write_that_may_have_happened_is_not_repeated_and_says_so(loss: Exception) -> None:
+async def test_a_write_that_may_have_happened_is_not_repeated_and_says_so(loss: Exception) -> None:
     server = FakeServer(is_leader=True)
     calls = 0
 
@@ -290,73 +271,66 @@ def test_a_write_that_may_have_happened_is_not_repeated_and_says_so(loss: Except
         raise loss
 
     with pytest.raises(errors.OutcomeUnknownError, match=f"{loss}; the write may or may not"):
-        called(new_forwarder(server, on_apply=lose), methods.KVS_APPLY, LOCAL_WRITE)
+        await new_forwarder(server, on_apply=lose).call(methods.KVS_APPLY, LOCAL_WRITE)
     assert calls == 1
 
 
-def test_calls_go_on_as_soon_as_a_leader_is_known() -> None:
-    async def main() -> float:
-        server = FakeServer(outcomes=[encode(True)])
-        forwarder = new_forwarder(server, hold_s=600.0)
-        loop = asyncio.get_running_loop()
-        started = loop.time()
+async def test_calls_go_on_as_soon_as_a_leader_is_known() -> None:
+    server = FakeServer(outcomes=[encode(True)])
+    forwarder = new_forwarder(server, hold_s=600.0)
+    loop = asyncio.get_running_loop()
+    started = loop.time()
 
-        def elected() -> None:
-            server.led_by = server_at("s1")
-            forwarder.leader_changed()
+    def elected() -> None:
+        server.led_by = server_at("s1")
+        forwarder.leader_changed()
 
-        loop.call_later(0.01, elected)
-        assert await forwarder.call(methods.KVS_APPLY, LOCAL_WRITE) is True
-        return loop.time() - started
-
-    assert virtual_time.run(main()) < 4.0  # the shortest pause with such a hold time is 4.7 s
+    loop.call_later(0.01, elected)
+    assert await forwarder.call(methods.KVS_APPLY, LOCAL_WRITE) is True
+    assert (loop.time() - started) < 4.0  # the shortest pause with such a hold time is 4.7 s
 
 
-def test_a_query_is_held_anew_at_each_change_of_leaders_however_old_it_is() -> None:
+async def test_a_query_is_held_anew_at_each_change_of_leaders_however_old_it_is() -> None:
     server = FakeServer(
         led_by=server_at("s1"), outcomes=[LostError(safe=False)] * 2 + [encode(ANSWER)]
     )
     server.before_send = lambda _: asyncio.sleep(0.15)
-    assert called(new_forwarder(server, hold_s=0.1), methods.KVS_GET, HERE) == ANSWER
+    assert await new_forwarder(server, hold_s=0.1).call(methods.KVS_GET, HERE) == ANSWER
     assert len(server.sent) == 3
 
 
-def test_a_call_that_ran_into_its_deadline_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_call_that_ran_into_its_deadline_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cross_dc, "CALL_S", 0.05)
     server = FakeServer(led_by=server_at("s1"), outcomes=[TimeoutError()])
     server.before_send = lambda _: asyncio.sleep(0.06)
     with pytest.raises(ProconsulError, match="deadline exceeded"):
-        called(new_forwarder(server, hold_s=5.0), methods.KVS_GET, HERE)
+        await new_forwarder(server, hold_s=5.0).call(methods.KVS_GET, HERE)
     assert len(server.sent) == 1
 
 
 @pytest.mark.parametrize("name", [methods.KVS_APPLY, methods.KVS_GET])
-def test_a_silent_leader_is_not_waited_for_once_another_leads(
+async def test_a_silent_leader_is_not_waited_for_once_another_leads(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forward, "SUPERSEDED_S", 0.01)
+    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+    forwarder = new_forwarder(server)
+    silence = asyncio.Event()
+    server.before_send = lambda to: silence.wait() if to.node == "s1" else asyncio.sleep(0)
 
-    async def main() -> tuple[list[str], Any]:
-        server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
-        forwarder = new_forwarder(server)
-        silence = asyncio.Event()
-        server.before_send = lambda to: silence.wait() if to.node == "s1" else asyncio.sleep(0)
+    def succeeded() -> None:
+        server.led_by = Destination("dc1", "s2", ("127.0.0.2", 8300))
+        forwarder.leader_changed()
+        forwarder.leader_changed()
 
-        def succeeded() -> None:
-            server.led_by = Destination("dc1", "s2", ("127.0.0.2", 8300))
-            forwarder.leader_changed()
-            forwarder.leader_changed()
-
-        asyncio.get_running_loop().call_later(0.01, succeeded)
-        result: Any
-        try:
-            result = await forwarder.call(name, LOCAL_WRITE if name == methods.KVS_APPLY else HERE)
-        except errors.OutcomeUnknownError as error:
-            result = str(error)
-        assert not forwarder._in_flight
-        return [to.node for to, _, _ in server.sent], result
-
-    asked, result = virtual_time.run(main())
+    asyncio.get_running_loop().call_later(0.01, succeeded)
+    result: Any
+    try:
+        result = await forwarder.call(name, LOCAL_WRITE if name == methods.KVS_APPLY else HERE)
+    except errors.OutcomeUnknownError as error:
+        result = str(error)
+    assert not forwarder._in_flight
+    asked = [to.node for to, _, _ in server.sent]
     if name == methods.KVS_GET:
         assert (asked, result) == (["s1", "s2"], ANSWER)
     else:
@@ -364,124 +338,112 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
         assert "s1 does not lead any more; the write may or may not" in result
 
 
-def test_other_datacenters_servers_are_tried_in_turn() -> None:
+async def test_other_datacenters_servers_are_tried_in_turn() -> None:
     servers = [server_at(f"s{i}", "dc2") for i in range(5)]
     failure = HopError(DialStage.DIAL, "dc2", "refused")
     server = FakeServer(known={"dc2": servers}, outcomes=[failure, encode(ANSWER)])
-    assert called(new_forwarder(server), methods.KVS_GET, THERE) == ANSWER
+    assert await new_forwarder(server).call(methods.KVS_GET, THERE) == ANSWER
     assert [to for to, _, _ in server.sent] == servers[:2]
     assert server.failed == servers[:1]
 
     server = FakeServer(known={"dc2": servers}, outcomes=[failure])
     with pytest.raises(HopError):
-        called(new_forwarder(server), methods.KVS_GET, THERE)
+        await new_forwarder(server).call(methods.KVS_GET, THERE)
     assert len(server.sent) == cross_dc.CROSS_DC_SERVERS_MAX
 
     server = FakeServer(known={"dc2": servers}, outcomes=[TimeoutError()])
     with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
-        called(new_forwarder(server), methods.KVS_APPLY, WRITE)
+        await new_forwarder(server).call(methods.KVS_APPLY, WRITE)
     assert len(server.sent) == 1
 
     server = FakeServer(known={"dc2": servers}, outcomes=[RemoteError("Permission denied")])
     with pytest.raises(RemoteError):
-        called(new_forwarder(server), methods.KVS_GET, THERE)
+        await new_forwarder(server).call(methods.KVS_GET, THERE)
     assert not server.failed
 
 
-def test_datacenters_without_servers_are_reported_apart() -> None:
+async def test_datacenters_without_servers_are_reported_apart() -> None:
     server = FakeServer(names={"dc2"})
     forwarder = new_forwarder(server)
     with pytest.raises(errors.DatacenterNotAvailableError):
-        called(forwarder, methods.KVS_GET, THERE)
+        await forwarder.call(methods.KVS_GET, THERE)
     with pytest.raises(errors.NoPathToDatacenterError):
-        called(forwarder, methods.KVS_GET, kv.KeyRequest(datacenter="dc9"))
+        await forwarder.call(methods.KVS_GET, kv.KeyRequest(datacenter="dc9"))
 
 
-def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
+async def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failure = HopError(DialStage.DIAL, "dc2", "refused")
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[failure])
     elsewhere = kv.KeyRequest(datacenter="dc3", key="a")
-
-    async def main() -> None:
-        forwarder = new_forwarder(server)
-        for _ in range(3):
-            with pytest.raises(errors.NoPathToDatacenterError):
-                await forwarder.call(methods.KVS_GET, elsewhere)
-            with pytest.raises(HopError):
-                await forwarder.call(methods.KVS_GET, THERE)
-        lines = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
-        assert sum("no path was found: datacenter=dc3" in line for line in lines) == 1
-        assert sum("dial failed" in line for line in lines) == 1
-        monkeypatch.setattr(throttle, "REPEAT_AFTER_S", 0.0)
-        caplog.clear()
+    forwarder = new_forwarder(server)
+    for _ in range(3):
+        with pytest.raises(errors.NoPathToDatacenterError):
+            await forwarder.call(methods.KVS_GET, elsewhere)
         with pytest.raises(HopError):
             await forwarder.call(methods.KVS_GET, THERE)
-        assert "refused" in caplog.text
+    lines = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
+    assert sum("no path was found: datacenter=dc3" in line for line in lines) == 1
+    assert sum("dial failed" in line for line in lines) == 1
+    monkeypatch.setattr(throttle, "REPEAT_AFTER_S", 0.0)
+    caplog.clear()
+    with pytest.raises(HopError):
+        await forwarder.call(methods.KVS_GET, THERE)
+    assert "refused" in caplog.text
 
-    virtual_time.run(main())
 
-
-def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
+async def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cross_dc, "SLOW_S", 0.0)
     monkeypatch.setattr(outages, "PAUSE_S", 0.01)
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[TimeoutError()])
     server.answers_pings = False
+    forwarder = new_forwarder(server)
 
-    async def main() -> None:
-        forwarder = new_forwarder(server)
+    async def calls() -> int:
+        """How many of two calls reach the other datacenter: a client's and one of our own."""
+        before = len(server.sent)
+        for who in ("a client", ""):
+            client.set(who)
+            with pytest.raises(ProconsulError):
+                await forwarder.call(methods.KVS_GET, THERE)
+        return len(server.sent) - before
 
-        async def calls() -> int:
-            """How many of two calls reach the other datacenter: a client's and one of our own."""
-            before = len(server.sent)
-            for who in ("a client", ""):
-                client.set(who)
-                with pytest.raises(ProconsulError):
-                    await forwarder.call(methods.KVS_GET, THERE)
-            return len(server.sent) - before
-
-        assert await calls() == 2
-        await until(lambda: server.outages.error("dc2"))
-        assert await calls() == 0
-        server.answers_pings = True
-        await until(lambda: server.answering_again == ["dc2"])
-        assert await calls() == 2
-
-    virtual_time.run(main())
+    assert await calls() == 2
+    await until(lambda: server.outages.error("dc2"))
+    assert await calls() == 0
+    server.answers_pings = True
+    await until(lambda: server.answering_again == ["dc2"])
+    assert await calls() == 2
 
 
-def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
+async def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(outages, "SLOW_S", 0.01)
     servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
     server = FakeServer(known={"dc2": servers}, outcomes=[encode(ANSWER), encode(True)])
-
-    async def main() -> None:
-        client.set("a client")
-        answered = asyncio.Event()
-        server.before_send = lambda _to: answered.wait()
-        forwarder = new_forwarder(server)
-        read = asyncio.ensure_future(forwarder.call(methods.KVS_GET, THERE))
-        write = asyncio.ensure_future(forwarder.call(methods.KVS_APPLY, WRITE))
-        await asyncio.sleep(0.05)
-        assert not read.done(), "the datacenter answers its probes, so that the call is only slow"
-        server.answers_pings = False
-        server.outages.suspect("dc2", TimeoutError())
-        with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
-            await read
-        assert len(server.sent) == 2, "the other server is silent, too"
-        assert not write.done(), "nobody would know whether it happened"
-        answered.set()
-        assert await write
-
-    virtual_time.run(main())
+    client.set("a client")
+    answered = asyncio.Event()
+    server.before_send = lambda _to: answered.wait()
+    forwarder = new_forwarder(server)
+    read = asyncio.ensure_future(forwarder.call(methods.KVS_GET, THERE))
+    write = asyncio.ensure_future(forwarder.call(methods.KVS_APPLY, WRITE))
+    await asyncio.sleep(0.05)
+    assert not read.done(), "the datacenter answers its probes, so that the call is only slow"
+    server.answers_pings = False
+    server.outages.suspect("dc2", TimeoutError())
+    with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
+        await read
+    assert len(server.sent) == 2, "the other server is silent, too"
+    assert not write.done(), "nobody would know whether it happened"
+    answered.set()
+    assert await write
 
 
-def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
+async def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Replication asks again as soon as it answers; a client is spared an error."""
@@ -489,46 +451,38 @@ def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(ANSWER)])
     server.answers_pings = False
     query = kv.KeyRequest(datacenter="dc2", key="a", min_query_index=5)
-
-    async def main() -> None:
-        answered = asyncio.Event()
-        server.before_send = lambda _to: answered.wait()
-        forwarder = new_forwarder(server)
-        replication = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
-        client.set("a client")
-        reader = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
-        await until(lambda: len(server.sent) == 2)
-        server.outages.suspect("dc2", TimeoutError())
-        with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
-            await replication
-        assert not reader.done()
-        answered.set()
-        assert await reader == ANSWER
-
-    virtual_time.run(main())
+    answered = asyncio.Event()
+    server.before_send = lambda _to: answered.wait()
+    forwarder = new_forwarder(server)
+    replication = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
+    client.set("a client")
+    reader = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
+    await until(lambda: len(server.sent) == 2)
+    server.outages.suspect("dc2", TimeoutError())
+    with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
+        await replication
+    assert not reader.done()
+    answered.set()
+    assert await reader == ANSWER
 
 
-def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
+async def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(outages, "SLOW_S", 0.01)
     servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
     server = FakeServer(known={"dc2": servers}, outcomes=[encode(ANSWER)], hung="s1")
-
-    async def main() -> None:
-        client.set("a client")
-        never = asyncio.Event()
-        server.before_send = lambda to: never.wait() if to.node == "s1" else asyncio.sleep(0)
-        async with asyncio.timeout(30):
-            assert await new_forwarder(server).call(methods.KVS_GET, THERE) == ANSWER
-        assert server.failed == servers[:1]
-        assert server.outages.error("dc2") is None
-        assert not server.outages._awaited
-
-    virtual_time.run(main())
+    client.set("a client")
+    never = asyncio.Event()
+    server.before_send = lambda to: never.wait() if to.node == "s1" else asyncio.sleep(0)
+    async with asyncio.timeout(30):
+        assert await new_forwarder(server).call(methods.KVS_GET, THERE) == ANSWER
+    assert server.failed == servers[:1]
+    assert server.outages.error("dc2") is None
+    assert not server.outages._awaited
 
 
-def test_calls_to_other_datacenters_end() -> None:
+async def test_calls_to_other_datacenters_end() -> None:
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(ANSWER)])
     query = kv.KeyRequest(
         datacenter="dc2", key="a", min_query_index=5, max_query_time_ns=60 * 10**9
@@ -540,20 +494,20 @@ def test_calls_to_other_datacenters_end() -> None:
             await new_forwarder(server).call(methods.KVS_GET, request)
             return server.deadlines[-1] - started
 
-        assert at_most <= virtual_time.run(main()) < at_most + 5
+        assert at_most <= await main() < at_most + 5
 
 
-def test_federation_states_are_written_in_the_primary() -> None:
+async def test_federation_states_are_written_in_the_primary() -> None:
     request = federation.FederationStateRequest(
         datacenter="dc2", state=federation.FederationState(datacenter="dc2")
     )
     server = FakeServer(is_leader=True, known={"dc1": [server_at("p")]}, outcomes=[encode(True)])
     secondary = new_forwarder(server, datacenter="dc2")
-    assert called(secondary, methods.FEDERATION_STATE_APPLY, request) is True
-    virtual_time.run(secondary.dispatch("FederationState.Apply", encode(request), PEER))
+    assert await secondary.call(methods.FEDERATION_STATE_APPLY, request) is True
+    await secondary.dispatch("FederationState.Apply", encode(request), PEER)
     for _, _, body in server.sent:
         assert decode(body, federation.FederationStateRequest).datacenter == "dc1"
-    assert virtual_time.run(secondary.call_datacenter(methods.KVS_APPLY, "dc1", WRITE)) is True
+    assert await secondary.call_datacenter(methods.KVS_APPLY, "dc1", WRITE) is True
 
 
 def test_an_endpoint_is_defined_once() -> None:
@@ -566,7 +520,7 @@ def test_an_endpoint_is_defined_once() -> None:
     assert list(EndpointTable([endpoint])) == [endpoint]
 
 
-def test_permissions_that_changed_while_a_query_waited_count() -> None:
+async def test_permissions_that_changed_while_a_query_waited_count() -> None:
     server = FakeServer(is_leader=True, permissions={"t": Authorizer(NO_RULES, default_allow=True)})
     asked: list[tuple[int, bool]] = []
 
@@ -584,14 +538,14 @@ def test_permissions_that_changed_while_a_query_waited_count() -> None:
         ForwardConfig("dc1", "dc1", 0.1), server, table, Metrics(), random.Random(0)
     )
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=1)
-    assert called(forwarder, methods.KVS_GET, request) == ANSWER
+    assert await forwarder.call(methods.KVS_GET, request) == ANSWER
     assert asked == [(1, True), (0, False)]
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=2)
     with pytest.raises(errors.AclNotFoundError):
-        called(forwarder, methods.KVS_GET, request)
+        await forwarder.call(methods.KVS_GET, request)
 
 
-def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> None:
+async def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> None:
     server = FakeServer(is_leader=True, permissions={"other": EVERYTHING})
 
     async def get(request: Any, call: Call) -> Any:
@@ -612,10 +566,12 @@ def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> Non
     ):
         request = kv.KeyRequest(datacenter="dc1", key=key, token="t", min_query_index=1)
         with pytest.raises(errors.DomainError, match=error):
-            called(forwarder, methods.KVS_GET, request)
+            await forwarder.call(methods.KVS_GET, request)
 
 
-def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> None:
+async def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> (
+    None
+):
     async def sent(method: Method, request: Any, answer: Any) -> int:
         server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(answer)])
         server.before_send = lambda _: asyncio.sleep(0.001)
@@ -623,37 +579,36 @@ def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_d
         await asyncio.gather(*(forwarder.call(method, request) for _ in range(10)))
         return len(server.sent)
 
-    assert virtual_time.run(sent(methods.KVS_GET, THERE, ANSWER)) == 2
-    assert virtual_time.run(sent(methods.KVS_APPLY, WRITE, True)) == 10
+    assert await sent(methods.KVS_GET, THERE, ANSWER) == 2
+    assert await sent(methods.KVS_APPLY, WRITE, True) == 10
 
 
-def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
+async def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[BusyError("busy")])
     with pytest.raises(BusyError):
-        called(new_forwarder(server), methods.KVS_GET, THERE)
+        await new_forwarder(server).call(methods.KVS_GET, THERE)
     assert server.failed == []
 
 
-def test_calls_of_other_agents_count_against_the_request_limits(
+async def test_calls_of_other_agents_count_against_the_request_limits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     limits = RequestLimits(Metrics(), lambda: True, Rates("enforcing", write=0))
     monkeypatch.setattr(FakeServer, "request_limits", limits)
     forwarder = new_forwarder(FakeServer(is_leader=True))
-    assert virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
+    assert await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
     with pytest.raises(errors.RetryLaterError):
-        virtual_time.run(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER))
+        await forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER)
 
 
-def test_equal_reads_are_not_refused_because_their_sender_has_no_capacity_for_the_response() -> (
+async def test_equal_reads_are_not_refused_because_their_sender_has_no_capacity_for_the_response() -> (
     None
 ):
-    async def test() -> list[bool]:
-        outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
-        server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)
-        server.before_send = lambda _: asyncio.sleep(0.001)
-        forwarder = new_forwarder(server)
-        calls = (forwarder.call(methods.KVS_GET, THERE) for _ in range(4))
-        return [result == ANSWER for result in await asyncio.gather(*calls, return_exceptions=True)]
-
-    assert virtual_time.run(test()) == [True, False, True, True]
+    outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)
+    server.before_send = lambda _: asyncio.sleep(0.001)
+    forwarder = new_forwarder(server)
+    calls = (forwarder.call(methods.KVS_GET, THERE) for _ in range(4))
+    assert [
+        result == ANSWER for result in await asyncio.gather(*calls, return_exceptions=True)
+    ] == [True, False, True, True]

@@ -19,10 +19,13 @@ from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.netrpc import encode_request, request_decoder
-from tests.support.rpc_support import Service, run
+from tests.support.rpc_support import Service
 from tests.support.scheduling import one_step_at_a_time
 from tests.unit.rpc.test_receive_budget import connected
 from tests.unit.rpc.test_unfinished import dialled
+
+pytestmark = pytest.mark.deadline(60)
+
 
 MB = 1 << 20
 ROWS = b"\xdb" + MB.to_bytes(4, "big") + bytes(MB)
@@ -62,34 +65,28 @@ async def asked(session: YamuxSession, request: bytes) -> YamuxStream:
     return stream
 
 
-def test_pipelined_requests_that_fail_do_not_hold_the_loop() -> None:
-    async def test() -> None:
-        service = Failing()
-        async with service.listening() as listener:
-            stream = await dialled(listener)
-            stream.write_nowait(b"\x80\x80" * 500)
-            await until(lambda: service.by_turn.total() == 500)
-            assert max(service.by_turn.values()) == 1
-            stream.abort()
-
-    run(test)
+async def test_pipelined_requests_that_fail_do_not_hold_the_loop() -> None:
+    service = Failing()
+    async with service.listening() as listener:
+        stream = await dialled(listener)
+        stream.write_nowait(b"\x80\x80" * 500)
+        await until(lambda: service.by_turn.total() == 500)
+        assert max(service.by_turn.values()) == 1
+        stream.abort()
 
 
-def test_requests_on_many_streams_begin_a_few_at_a_time() -> None:
-    async def test() -> None:
-        one_step_at_a_time()
-        service = Failing()
-        async with service.listening() as listener:
-            session = await connected(listener)
-            streams = [await asked(session, b"\x80\x80") for _ in range(200)]
-            await until(lambda: service.by_turn.total() == 200)
-            for stream in streams:
-                stream.write_nowait(b"\x80\x80")
-            await until(lambda: service.by_turn.total() == 400)
-            assert max(service.by_turn.values()) <= 8
-            session.abort()
-
-    run(test)
+async def test_requests_on_many_streams_begin_a_few_at_a_time() -> None:
+    one_step_at_a_time()
+    service = Failing()
+    async with service.listening() as listener:
+        session = await connected(listener)
+        streams = [await asked(session, b"\x80\x80") for _ in range(200)]
+        await until(lambda: service.by_turn.total() == 200)
+        for stream in streams:
+            stream.write_nowait(b"\x80\x80")
+        await until(lambda: service.by_turn.total() == 400)
+        assert max(service.by_turn.values()) <= 8
+        session.abort()
 
 
 @pytest.mark.parametrize("missing", [0, 50], ids=["complete", "unfinished"])
@@ -101,80 +98,64 @@ def test_the_header_of_a_request_is_small(missing: int) -> None:
         decoder.next()
 
 
-def test_one_byte_of_a_message_counts_with_the_memory_of_its_decoder(
+async def test_one_byte_of_a_message_counts_with_the_memory_of_its_decoder(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(listener_module, "BUDGET", Budget(unfinished=MB, busy=MB))
-
-    async def test() -> None:
-        service = Service()
-        async with service.listening() as listener:
-            session = await connected(listener)
-            for _ in range(100):
-                await asked(session, encode_request("Test.Slow", 1, b"\x80"))
-            await until(lambda: len(service.calls) == 100)
-            assert listener.shared.unfinished.total == 0, "blocking queries are not charged"
-            for _ in range(30):
-                await asked(session, b"\x82")
-            await until(lambda: session.closed)
-            session.abort()
-
-    run(test)
+    service = Service()
+    async with service.listening() as listener:
+        session = await connected(listener)
+        for _ in range(100):
+            await asked(session, encode_request("Test.Slow", 1, b"\x80"))
+        await until(lambda: len(service.calls) == 100)
+        assert listener.shared.unfinished.total == 0, "blocking queries are not charged"
+        for _ in range(30):
+            await asked(session, b"\x82")
+        await until(lambda: session.closed)
+        session.abort()
 
 
-def test_a_response_that_is_not_read_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_response_that_is_not_read_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_session, "MESSAGE_S", 0.05)
-
-    async def test() -> None:
-        service = Large()
-        async with service.listening() as listener:
-            session = await connected(listener)
-            stream = await asked(session, encode_request("Test.Own", 1, b"\x80"))
-            await until(lambda: stream.broken)
-            assert service.shared.unsent.total == 0
-            with pytest.raises(StreamError, match="reset"):
-                await stream.read_exactly(MB)
-            session.abort()
-
-    run(test)
+    service = Large()
+    async with service.listening() as listener:
+        session = await connected(listener)
+        stream = await asked(session, encode_request("Test.Own", 1, b"\x80"))
+        await until(lambda: stream.broken)
+        assert service.shared.unsent.total == 0
+        with pytest.raises(StreamError, match="reset"):
+            await stream.read_exactly(MB)
+        session.abort()
 
 
 @pytest.mark.parametrize(("method", "kept"), [("Test.Own", 2), ("Test.Shared", 6)])
-def test_unread_responses_are_limited_together_and_shared_rows_count_once(
+async def test_unread_responses_are_limited_together_and_shared_rows_count_once(
     method: str, kept: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "UNSENT_BYTES_MAX", 3 * MB)
-
-    async def test() -> None:
-        service = Large()
-        async with service.listening() as listener:
-            session = await connected(listener)
-            streams = [await asked(session, encode_request(method, 1, b"\x80")) for _ in range(6)]
-            await until(lambda: len(service.calls) == 6)
-            assert len(service.shared.unsent) == kept
-            await until(lambda: sum(not stream.broken for stream in streams) == kept)
-            session.abort()
-
-    run(test)
+    service = Large()
+    async with service.listening() as listener:
+        session = await connected(listener)
+        streams = [await asked(session, encode_request(method, 1, b"\x80")) for _ in range(6)]
+        await until(lambda: len(service.calls) == 6)
+        assert len(service.shared.unsent) == kept
+        await until(lambda: sum(not stream.broken for stream in streams) == kept)
+        session.abort()
 
 
-def test_the_streams_of_a_client_are_limited_over_all_its_connections(
+async def test_the_streams_of_a_client_are_limited_over_all_its_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(listener_module, "STREAMS_PER_CONNECTION", 2)
-
-    async def test() -> None:
-        async with Service().listening(max_conns_per_client=2) as listener:
-            first, second = await connected(listener), await connected(listener)
-            clients = [RpcClientStream(await first.open_stream()) for _ in range(4)]
-            for client in clients:
-                await client.call("Test.Echo", b"\x05")
-            with pytest.raises(TransportError, match="reset"):
-                await RpcClientStream(await second.open_stream()).call("Test.Echo", b"\x05")
-            clients[0].stream.close_nowait()
-            await until(lambda: listener._streams.held("127.0.0.1") == 3)
+    async with Service().listening(max_conns_per_client=2) as listener:
+        first, second = await connected(listener), await connected(listener)
+        clients = [RpcClientStream(await first.open_stream()) for _ in range(4)]
+        for client in clients:
+            await client.call("Test.Echo", b"\x05")
+        with pytest.raises(TransportError, match="reset"):
             await RpcClientStream(await second.open_stream()).call("Test.Echo", b"\x05")
-            first.abort()
-            second.abort()
-
-    run(test)
+        clients[0].stream.close_nowait()
+        await until(lambda: listener._streams.held("127.0.0.1") == 3)
+        await RpcClientStream(await second.open_stream()).call("Test.Echo", b"\x05")
+        first.abort()
+        second.abort()

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import pytest
 
 from proconsul.rpc import methods
 from proconsul.rpc.read_batching import BATCH_S, ReadBatcher
-from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
+
+pytestmark = pytest.mark.virtual_time
+
 
 KEY = (methods.KVS_GET, b"a")
 
@@ -37,102 +38,89 @@ async def _settled() -> None:
         await asyncio.sleep(0)
 
 
-def _run(test: Callable[[_Leader], Awaitable[None]]) -> None:
-    async def main() -> None:
-        await test(_Leader())
-
-    virtual_time.run(main())
+@pytest.fixture
+async def leader() -> _Leader:
+    return _Leader()
 
 
-def test_reads_that_arrive_while_one_is_in_flight_share_the_next_request() -> None:
-    async def test(leader: _Leader) -> None:
-        first = leader.read()
-        await _settled()
-        later = [leader.read() for _ in range(3)]
-        await _settled()
-        assert len(leader.sent) == 1
-        leader.sent[0].set_result(None)
-        await _settled()
-        assert len(leader.sent) == 2
-        after = leader.read()  # the second request has been sent, so its response may be too old
-        await _settled()
-        leader.sent[1].set_result(None)
-        await _settled()
-        leader.sent[2].set_result(None)
-        answers = await asyncio.gather(first, *later, after)
-        assert answers == [b"0", b"1", b"1", b"1", b"2"]
-        assert not leader.calls._in_flight
-        assert not leader.calls._next
-
-    _run(test)
-
-
-def test_different_reads_do_not_wait_for_each_other() -> None:
-    async def test(leader: _Leader) -> None:
-        reads = [
-            leader.read(),
-            leader.read((methods.KVS_GET, b"b")),
-            leader.read((methods.KVS_LIST, b"a")),
-        ]
-        await _settled()
-        assert len(leader.sent) == 3
-        for sent in leader.sent:
-            sent.set_result(None)
-        assert await asyncio.gather(*reads) == [b"0", b"1", b"2"]
-
-    _run(test)
+async def test_reads_that_arrive_while_one_is_in_flight_share_the_next_request(
+    leader: _Leader,
+) -> None:
+    first = leader.read()
+    await _settled()
+    later = [leader.read() for _ in range(3)]
+    await _settled()
+    assert len(leader.sent) == 1
+    leader.sent[0].set_result(None)
+    await _settled()
+    assert len(leader.sent) == 2
+    after = leader.read()  # the second request has been sent, so its response may be too old
+    await _settled()
+    leader.sent[1].set_result(None)
+    await _settled()
+    leader.sent[2].set_result(None)
+    answers = await asyncio.gather(first, *later, after)
+    assert answers == [b"0", b"1", b"1", b"1", b"2"]
+    assert not leader.calls._in_flight
+    assert not leader.calls._next
 
 
-def test_a_slow_response_does_not_hold_up_later_reads() -> None:
-    async def test(leader: _Leader) -> None:
-        slow = leader.read()
-        await _settled()
-        later = [leader.read() for _ in range(2)]
-        await asyncio.sleep(BATCH_S * 1.5)
-        leader.sent[1].set_result(None)
-        assert await asyncio.gather(*later) == [b"1", b"1"]
-        assert not slow.done()
-        leader.sent[0].set_result(None)
-        assert await slow == b"0"
+async def test_different_reads_do_not_wait_for_each_other(leader: _Leader) -> None:
+    reads = [
+        leader.read(),
+        leader.read((methods.KVS_GET, b"b")),
+        leader.read((methods.KVS_LIST, b"a")),
+    ]
+    await _settled()
+    assert len(leader.sent) == 3
+    for sent in leader.sent:
+        sent.set_result(None)
+    assert await asyncio.gather(*reads) == [b"0", b"1", b"2"]
 
-    _run(test)
+
+async def test_a_slow_response_does_not_hold_up_later_reads(leader: _Leader) -> None:
+    slow = leader.read()
+    await _settled()
+    later = [leader.read() for _ in range(2)]
+    await asyncio.sleep(BATCH_S * 1.5)
+    leader.sent[1].set_result(None)
+    assert await asyncio.gather(*later) == [b"1", b"1"]
+    assert not slow.done()
+    leader.sent[0].set_result(None)
+    assert await slow == b"0"
 
 
 @pytest.mark.parametrize("was_sent", [False, True])
-def test_the_others_continue_if_the_sender_of_their_request_is_cancelled(was_sent: bool) -> None:
-    async def test(leader: _Leader) -> None:
-        first = leader.read()
-        await _settled()
-        sender, *others = (leader.read() for _ in range(3))
-        await _settled()
-        if was_sent:
-            leader.sent[0].set_result(None)
-            await _settled()
-        sender.cancel()
-        for _ in range(3):
-            await _settled()
-            for sent in leader.sent:
-                if not sent.done():
-                    sent.set_result(None)
-        assert await first == b"0"
-        for answer in await asyncio.gather(*others):
-            assert int(answer) > was_sent
-        assert sender.cancelled()
-
-    _run(test)
-
-
-def test_an_error_is_the_response_to_all_who_share_the_request() -> None:
-    async def test(leader: _Leader) -> None:
-        first = leader.read()
-        await _settled()
-        others = [leader.read() for _ in range(3)]
-        await _settled()
+async def test_the_others_continue_if_the_sender_of_their_request_is_cancelled(
+    leader: _Leader, was_sent: bool
+) -> None:
+    first = leader.read()
+    await _settled()
+    sender, *others = (leader.read() for _ in range(3))
+    await _settled()
+    if was_sent:
         leader.sent[0].set_result(None)
         await _settled()
-        leader.sent[1].set_exception(RemoteError("Permission denied"))
-        results = await asyncio.gather(first, *others, return_exceptions=True)
-        assert [str(result) for result in results[1:]] == ["Permission denied"] * 3
-        assert len(leader.sent) == 2
+    sender.cancel()
+    for _ in range(3):
+        await _settled()
+        for sent in leader.sent:
+            if not sent.done():
+                sent.set_result(None)
+    assert await first == b"0"
+    for answer in await asyncio.gather(*others):
+        assert int(answer) > was_sent
+    assert sender.cancelled()
 
-    _run(test)
+
+async def test_an_error_is_the_response_to_all_who_share_the_request(leader: _Leader) -> None:
+    first = leader.read()
+    await _settled()
+    others = [leader.read() for _ in range(3)]
+    await _settled()
+    leader.sent[0].set_result(None)
+    await _settled()
+    leader.sent[1].set_exception(RemoteError("Permission denied"))
+    results = await asyncio.gather(first, *others, return_exceptions=True)
+    assert [str(result) for result in results[1:]] == ["Permission denied"] * 3
+    assert len(leader.sent) == 2

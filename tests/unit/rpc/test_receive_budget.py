@@ -19,7 +19,10 @@ from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.wire.netrpc import encode_request
-from tests.support.rpc_support import NativeDialer, Service, contexts, run, soon
+from tests.support.rpc_support import NativeDialer, Service, contexts, soon
+
+pytestmark = pytest.mark.deadline(60)
+
 
 KB = 1024
 STREAMS = 40
@@ -39,10 +42,10 @@ async def connected(listener: RpcListener, native: NativeDialer | None = None) -
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_unfinished_messages_of_many_streams_end_the_connection(
+async def test_unfinished_messages_of_many_streams_end_the_connection(
     encrypted: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def test() -> None:
+    with caplog.at_level(logging.ERROR, "proconsul.rpc"):
         tls = contexts(TestAuthority(tmp_path).server("s1", "dc1")) if encrypted else None
         service = Service()
         async with service.listening(tls) as listener:
@@ -58,65 +61,55 @@ def test_unfinished_messages_of_many_streams_end_the_connection(
             assert await client.call("Test.Echo", BODY) == BODY, "others are served"
             await other.aclose()
             session.abort()
-
-    with caplog.at_level(logging.ERROR, "proconsul.rpc"):
-        run(test)
     assert "bytes of unfinished messages: from=127.0.0.1:" in caplog.text
 
 
-def test_finished_messages_are_no_burden() -> None:
-    async def test() -> None:
-        service = Service()
-        async with service.listening() as listener:
-            session = await connected(listener)
-            clients = [RpcClientStream(await session.open_stream()) for _ in range(STREAMS)]
-            for _ in range(3):
-                for client in clients:
-                    assert await client.call("Test.Echo", BODY) == BODY
-            for client in clients[:20]:  # closed ones are forgotten, whatever they have begun
-                client.stream.write_nowait(BODY[: 8 * KB])
-                await asyncio.sleep(0)
-                client.stream.close_nowait()
-                again = RpcClientStream(await session.open_stream())
-                assert await again.call("Test.Echo", BODY) == BODY
-                again.stream.close_nowait()
-            assert not session.closed
-            await session.aclose()
-
-    run(test)
+async def test_finished_messages_are_no_burden() -> None:
+    service = Service()
+    async with service.listening() as listener:
+        session = await connected(listener)
+        clients = [RpcClientStream(await session.open_stream()) for _ in range(STREAMS)]
+        for _ in range(3):
+            for client in clients:
+                assert await client.call("Test.Echo", BODY) == BODY
+        for client in clients[:20]:  # closed ones are forgotten, whatever they have begun
+            client.stream.write_nowait(BODY[: 8 * KB])
+            await asyncio.sleep(0)
+            client.stream.close_nowait()
+            again = RpcClientStream(await session.open_stream())
+            assert await again.call("Test.Echo", BODY) == BODY
+            again.stream.close_nowait()
+        assert not session.closed
+        await session.aclose()
 
 
-def test_while_too_much_is_worked_on_nothing_is_read() -> None:
+async def test_while_too_much_is_worked_on_nothing_is_read() -> None:
     """Nothing is lost by that: a leader that is slow to commit must not cost a connection."""
+    go = asyncio.Event()
 
-    async def test() -> None:
-        go = asyncio.Event()
+    class Waiting(Service):
+        @override
+        async def dispatch(self, method: str, body: bytes, peer: PeerInfo) -> list[bytes]:
+            if method == "Test.Wait":
+                self.calls.append(method)
+                await go.wait()
+            return [body]
 
-        class Waiting(Service):
-            @override
-            async def dispatch(self, method: str, body: bytes, peer: PeerInfo) -> list[bytes]:
-                if method == "Test.Wait":
-                    self.calls.append(method)
-                    await go.wait()
-                return [body]
+    service = Waiting()
+    async with service.listening() as listener:
+        session = await connected(listener)
 
-        service = Waiting()
-        async with service.listening() as listener:
-            session = await connected(listener)
+        async def call(method: str = "Test.Wait") -> bytes:
+            return await RpcClientStream(await session.open_stream()).call(method, BODY)
 
-            async def call(method: str = "Test.Wait") -> bytes:
-                return await RpcClientStream(await session.open_stream()).call(method, BODY)
-
-            await call("Test.Echo")  # from then on the server reads as fast as we write
-            async with asyncio.TaskGroup() as group:
-                calls = [group.create_task(call()) for _ in range(STREAMS)]
-                await until(lambda: len(service.calls) >= 4)
-                await asyncio.sleep(0.05)
-                begun = len(service.calls)
-                go.set()
-            assert [task.result() for task in calls] == [BODY] * STREAMS
-            assert begun < STREAMS
-            assert not session.closed
-            await session.aclose()
-
-    run(test)
+        await call("Test.Echo")  # from then on the server reads as fast as we write
+        async with asyncio.TaskGroup() as group:
+            calls = [group.create_task(call()) for _ in range(STREAMS)]
+            await until(lambda: len(service.calls) >= 4)
+            await asyncio.sleep(0.05)
+            begun = len(service.calls)
+            go.set()
+        assert [task.result() for task in calls] == [BODY] * STREAMS
+        assert begun < STREAMS
+        assert not session.closed
+        await session.aclose()

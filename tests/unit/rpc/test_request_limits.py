@@ -12,7 +12,6 @@ from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 
 READ, WRITE = methods.KVS_GET, methods.KVS_APPLY
@@ -26,26 +25,27 @@ class Limited:
         self.limits = RequestLimits(self.metrics, lambda: leads, rates)
 
     def admitted(self, method: Method, of: int = 1000) -> int:
-        async def run() -> int:
-            count = 0
-            for _ in range(of):
-                try:
-                    self.limits.admit(method, ("192.0.2.1", 5))
-                except RetryElsewhereError:
-                    continue
-                count += 1
-            return count
-
-        return virtual_time.run(run())
+        count = 0
+        for _ in range(of):
+            try:
+                self.limits.admit(method, ("192.0.2.1", 5))
+            except RetryElsewhereError:
+                continue
+            count += 1
+        return count
 
 
-def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_together() -> None:
+@pytest.mark.virtual_time
+async def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_together() -> None:
     server = Limited(Rates("enforcing", read=10, write=5))
     assert server.admitted(methods.KVS_GET) == 100
     assert server.admitted(methods.KVS_APPLY) == 50
 
 
-def test_a_permissive_server_refuses_nothing_and_tells(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.virtual_time
+async def test_a_permissive_server_refuses_nothing_and_tells(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.DEBUG)
     server = Limited(Rates("permissive", read=0, write=0))
     assert server.admitted(methods.KVS_APPLY, of=1) == 1
@@ -61,28 +61,28 @@ def test_a_permissive_server_refuses_nothing_and_tells(caplog: pytest.LogCapture
 
 
 @pytest.mark.parametrize("rates", [Rates("disabled", read=0, write=0), Rates("enforcing")])
-def test_a_disabled_limit_and_a_negative_one_are_none(rates: Rates) -> None:
+@pytest.mark.virtual_time
+async def test_a_disabled_limit_and_a_negative_one_are_none(rates: Rates) -> None:
     server = Limited(rates)
     assert server.admitted(methods.KVS_GET) == server.admitted(methods.KVS_APPLY) == 1000
 
 
-def test_who_repairs_a_cluster_gets_through() -> None:
+@pytest.mark.virtual_time
+async def test_who_repairs_a_cluster_gets_through() -> None:
     server = Limited(Rates("enforcing", read=0, write=0))
     assert server.admitted(methods.STATUS_LEADER) == 1000
     assert server.admitted(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS) == 1000
 
 
-def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> None:
-    async def run() -> None:
-        leader = Limited(Rates("enforcing", read=0, write=0), leads=True).limits
-        with pytest.raises(RetryElsewhereError):
-            leader.admit(READ)
-        with pytest.raises(RetryLaterError):
-            leader.admit(WRITE)
-        with pytest.raises(RetryElsewhereError):
-            Limited(Rates("enforcing", write=0)).limits.admit(WRITE)
-
-    virtual_time.run(run())
+@pytest.mark.virtual_time
+async def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> None:
+    leader = Limited(Rates("enforcing", read=0, write=0), leads=True).limits
+    with pytest.raises(RetryElsewhereError):
+        leader.admit(READ)
+    with pytest.raises(RetryLaterError):
+        leader.admit(WRITE)
+    with pytest.raises(RetryElsewhereError):
+        Limited(Rates("enforcing", write=0)).limits.admit(WRITE)
 
 
 def test_a_client_agent_asks_another_server() -> None:
@@ -90,7 +90,8 @@ def test_a_client_agent_asks_another_server() -> None:
     assert may_repeat(WRITE, error)
 
 
-def test_a_reload_changes_the_limits_and_keeps_what_was_used_of_the_others() -> None:
+@pytest.mark.virtual_time
+async def test_a_reload_changes_the_limits_and_keeps_what_was_used_of_the_others() -> None:
     server = Limited(Rates("enforcing", read=1, write=1))
     assert server.admitted(methods.KVS_GET) == server.admitted(methods.KVS_APPLY) == 10
     server.limits.change(Rates("enforcing", read=2, write=1))

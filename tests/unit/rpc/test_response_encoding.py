@@ -24,34 +24,31 @@ SERVICES = {name: c.NodeService(id=name) for name in NAMES}
 ENTRIES = tuple(kinds.ServiceConfigEntry("service-defaults", name) for name in NAMES)
 
 
-def parts_of(answer: object) -> list[bytes]:
-    async def run() -> list[bytes]:
-        return await encode_response(Encoder(), answer)
-
-    return asyncio.run(run())
+async def parts_of(answer: object) -> list[bytes]:
+    return await encode_response(Encoder(), answer)
 
 
-def encoded(answer: object) -> bytes:
-    return b"".join(parts_of(answer))
+async def encoded(answer: object) -> bytes:
+    return b"".join(await parts_of(answer))
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 16, 17, 65, 1000, 70_000])
-def test_a_list(count: int) -> None:
+async def test_a_list(count: int) -> None:
     rows = [kv.DirEntry.of(f"k{number}", b"v" * (number % 40)) for number in range(count)]
     answer = kv.IndexedDirEntries(entries=rows, index=7, known_leader=True)
-    assert encoded(answer) == encode(answer)
+    assert await encoded(answer) == encode(answer)
 
 
-def test_a_map() -> None:
+async def test_a_map() -> None:
     services = {f"service-{number:05}": ["a", "b"] for number in MANY}
     response = c.IndexedServices(services=services, index=7)
-    assert encoded(response) == encode(response)
+    assert await encoded(response) == encode(response)
 
 
-def test_names_that_are_not_utf8() -> None:
+async def test_names_that_are_not_utf8() -> None:
     rows = [kv.DirEntry.of(f"k{number}\udcff", b"v") for number in range(300)]
     response = kv.IndexedDirEntries(entries=rows)
-    assert decode(encoded(response), kv.IndexedDirEntries) == response
+    assert decode(await encoded(response), kv.IndexedDirEntries) == response
 
 
 @pytest.mark.parametrize(
@@ -69,8 +66,8 @@ def test_names_that_are_not_utf8() -> None:
     ],
     ids=lambda answer: type(answer).__name__,
 )
-def test_rows_within_rows_survive_a_round_trip(answer: Any) -> None:
-    parts = parts_of(answer)
+async def test_rows_within_rows_survive_a_round_trip(answer: Any) -> None:
+    parts = await parts_of(answer)
     data = b"".join(parts)
     assert data == encode(answer)
     assert decode_large(data, type(answer)) == answer
@@ -88,21 +85,16 @@ def test_keys_that_are_bytes_can_be_encoded_beside_texts_that_are_not_utf8() -> 
     assert encode([{b"key": 1}, "\udcff"]) == b"\x92\x81\xa3key\x01\xa1\xff"
 
 
-def test_responses_with_the_same_rows_share_their_chunks() -> None:
-    async def run() -> None:
-        encoder = Encoder()
-        responses = [kv.IndexedKeyList(keys=NAMES, last_contact_ns=age) for age in (1, 2)]
-        first, second = await asyncio.gather(
-            *(encode_response(encoder, each) for each in responses)
-        )
-        assert first[len(first) // 2] is second[len(second) // 2]
-        assert [b"".join(first), b"".join(second)] == [*map(encode, responses)]
-
-    asyncio.run(run())
+async def test_responses_with_the_same_rows_share_their_chunks() -> None:
+    encoder = Encoder()
+    responses = [kv.IndexedKeyList(keys=NAMES, last_contact_ns=age) for age in (1, 2)]
+    first, second = await asyncio.gather(*(encode_response(encoder, each) for each in responses))
+    assert first[len(first) // 2] is second[len(second) // 2]
+    assert [b"".join(first), b"".join(second)] == [*map(encode, responses)]
 
 
-def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call() -> None:
+async def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call() -> None:
     checks = [c.HealthCheck(service_tags=["x" * 60_000])] * 30
     response = c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=checks)])
-    assert max(map(len, parts_of(response))) < 100_000
-    assert encoded(response) == encode(response)
+    assert max(map(len, await parts_of(response))) < 100_000
+    assert await encoded(response) == encode(response)

@@ -24,7 +24,6 @@ from proconsul.rpc.snapshot_stream import (
     serve,
 )
 from proconsul.runtime.clients import client
-from proconsul.testing import virtual_time
 from proconsul.wire.msgpack import size_of_first
 from tests.support.memory_stream import MemoryStream, memory_pair
 
@@ -77,105 +76,91 @@ class _Dialer:
         return one
 
 
-def test_bytes_flow_both_ways() -> None:
-    async def run() -> None:
-        caller = _Caller()
-        dialer = _Dialer(lambda stream: serve(stream, caller))
-        request = SnapshotRequest("dc1", "token", op=SnapshotOp.RESTORE)
-        response, result = await call(dialer, TO, request, chunks(*BIG), 99.0)
-        assert (response.index, response.known_leader) == (800_000, True)
-        assert b"".join([part async for part in result]) == b"".join(BIG)
-        assert caller.asked == [request]
-        await asyncio.wait(dialer.tasks)
-
-    asyncio.run(run())
+async def test_bytes_flow_both_ways() -> None:
+    caller = _Caller()
+    dialer = _Dialer(lambda stream: serve(stream, caller))
+    request = SnapshotRequest("dc1", "token", op=SnapshotOp.RESTORE)
+    response, result = await call(dialer, TO, request, chunks(*BIG), 99.0)
+    assert (response.index, response.known_leader) == (800_000, True)
+    assert b"".join([part async for part in result]) == b"".join(BIG)
+    assert caller.asked == [request]
+    await asyncio.wait(dialer.tasks)
 
 
-def test_refusals_come_in_the_others_words() -> None:
-    async def run() -> None:
-        caller = _Caller()
-        caller.error = NoLeaderError()
-        dialer = _Dialer(lambda stream: serve(stream, caller))
-        with pytest.raises(SnapshotFailed, match="No cluster leader"):
-            await call(dialer, TO, SnapshotRequest(), nothing(), 99.0)
-        caller.error = OSError(28, "No space left on device")
-        with pytest.raises(SnapshotFailed, match="No space left"):
-            await call(dialer, TO, SnapshotRequest(), nothing(), 99.0)
-
-    asyncio.run(run())
+async def test_refusals_come_in_the_others_words() -> None:
+    caller = _Caller()
+    caller.error = NoLeaderError()
+    dialer = _Dialer(lambda stream: serve(stream, caller))
+    with pytest.raises(SnapshotFailed, match="No cluster leader"):
+        await call(dialer, TO, SnapshotRequest(), nothing(), 99.0)
+    caller.error = OSError(28, "No space left on device")
+    with pytest.raises(SnapshotFailed, match="No space left"):
+        await call(dialer, TO, SnapshotRequest(), nothing(), 99.0)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(("clients", "connections"), [(1, 2), (2, 4), (100, 8)])
-def test_a_flood_of_requests_opens_few_connections_at_a_time(
+async def test_a_flood_of_requests_opens_few_connections_at_a_time(
     clients: int, connections: int
 ) -> None:
-    async def run() -> None:
-        caller, may_answer = _Caller(), asyncio.Event()
-        caller.error = NoLeaderError()
+    caller, may_answer = _Caller(), asyncio.Event()
+    caller.error = NoLeaderError()
 
-        async def slow_server(stream: MemoryStream) -> None:
-            await may_answer.wait()
-            await serve(stream, caller)
+    async def slow_server(stream: MemoryStream) -> None:
+        await may_answer.wait()
+        await serve(stream, caller)
 
-        dialer = _Dialer(slow_server)
-        relay = SnapshotRelay(dialer)
+    dialer = _Dialer(slow_server)
+    relay = SnapshotRelay(dialer)
 
-        async def refused(number: int) -> None:
-            client.set(number % clients)
-            with pytest.raises(SnapshotFailed):
-                await relay.call(TO, SnapshotRequest(), nothing())
+    async def refused(number: int) -> None:
+        client.set(number % clients)
+        with pytest.raises(SnapshotFailed):
+            await relay.call(TO, SnapshotRequest(), nothing())
 
-        flood = asyncio.gather(*map(refused, range(200)))
-        await asyncio.sleep(1)
-        assert len(dialer.tasks) == connections
-        may_answer.set()
-        await flood
-
-    virtual_time.run(run())
+    flood = asyncio.gather(*map(refused, range(200)))
+    await asyncio.sleep(1)
+    assert len(dialer.tasks) == connections
+    may_answer.set()
+    await flood
 
 
-def test_requests_to_a_server_that_hangs_end_and_so_do_those_behind_them() -> None:
-    async def run() -> None:
-        relay = SnapshotRelay(_Dialer(lambda _: asyncio.Event().wait()))
-        calls = (relay.call(TO, SnapshotRequest(), nothing()) for _ in range(3))
-        first, _, third = map(str, await asyncio.gather(*calls, return_exceptions=True))
-        assert "no response in 900s" in first
-        assert "try again later" in third
-
-    virtual_time.run(run())
+@pytest.mark.virtual_time
+async def test_requests_to_a_server_that_hangs_end_and_so_do_those_behind_them() -> None:
+    relay = SnapshotRelay(_Dialer(lambda _: asyncio.Event().wait()))
+    calls = (relay.call(TO, SnapshotRequest(), nothing()) for _ in range(3))
+    first, _, third = map(str, await asyncio.gather(*calls, return_exceptions=True))
+    assert "no response in 900s" in first
+    assert "try again later" in third
 
 
-def test_a_refusal_does_not_wait_for_the_end_of_the_body() -> None:
+@pytest.mark.virtual_time
+async def test_a_refusal_does_not_wait_for_the_end_of_the_body() -> None:
     async def endless() -> AsyncIterator[bytes]:
         yield b"first"
         await asyncio.Event().wait()
 
-    async def run() -> None:
-        caller = _Caller()
-        caller.error = NoLeaderError()
-        dialer = _Dialer(lambda stream: serve(stream, caller))
-        with pytest.raises(SnapshotFailed):
-            await asyncio.wait_for(call(dialer, TO, SnapshotRequest(), endless(), 99.0), 10)
-
-    virtual_time.run(run())
+    caller = _Caller()
+    caller.error = NoLeaderError()
+    dialer = _Dialer(lambda stream: serve(stream, caller))
+    with pytest.raises(SnapshotFailed):
+        await asyncio.wait_for(call(dialer, TO, SnapshotRequest(), endless(), 99.0), 10)
 
 
-def test_a_body_that_cannot_be_read_fails_the_call_with_its_own_error() -> None:
+@pytest.mark.virtual_time
+async def test_a_body_that_cannot_be_read_fails_the_call_with_its_own_error() -> None:
     async def unreadable() -> AsyncIterator[bytes]:
         yield b"first"
         await asyncio.sleep(1)
         raise OSError(5, "Input/output error")
 
-    async def run() -> None:
-        dialer = _Dialer(lambda stream: stream.read_exactly(1 << 20))
-        with pytest.raises(OSError, match="Input/output error"):
-            await call(dialer, TO, SnapshotRequest(), unreadable(), 99.0)
-        await asyncio.gather(*dialer.tasks, return_exceptions=True)
-
-    virtual_time.run(run())
+    dialer = _Dialer(lambda stream: stream.read_exactly(1 << 20))
+    with pytest.raises(OSError, match="Input/output error"):
+        await call(dialer, TO, SnapshotRequest(), unreadable(), 99.0)
+    await asyncio.gather(*dialer.tasks, return_exceptions=True)
 
 
-def test_a_peer_that_goes_away_or_speaks_otherwise() -> None:
+async def test_a_peer_that_goes_away_or_speaks_otherwise() -> None:
     async def gone(stream: MemoryStream) -> None:
         stream.abort()
 
@@ -185,55 +170,49 @@ def test_a_peer_that_goes_away_or_speaks_otherwise() -> None:
     async def other(stream: MemoryStream) -> None:
         await stream.write(b"\xc1\xc1\xc1")
 
-    async def run() -> None:
-        for peer in (gone, mute, other):
-            with pytest.raises(TransportError, match="failed to decode response"):
-                await call(_Dialer(peer), TO, SnapshotRequest(), nothing(), 99.0)
-
-    asyncio.run(run())
+    for peer in (gone, mute, other):
+        with pytest.raises(TransportError, match="failed to decode response"):
+            await call(_Dialer(peer), TO, SnapshotRequest(), nothing(), 99.0)
 
 
 @pytest.mark.parametrize(
     "sent", [b"", b"\xc1", b"\x81\xa2Op\xa1x", b"\x81\xa1a\xdb\xff\xff\xff\xff"]
 )
-def test_a_header_that_is_none_gets_a_response(sent: bytes) -> None:
-    async def run() -> None:
-        one, two = memory_pair()
-        serving = asyncio.get_running_loop().create_task(serve(two, _Caller()))
-        await one.write(sent)
-        await one.write_eof()
-        data = b""
-        while part := await one.read():
-            data += part
-        await serving
-        end = size_of_first(data)
-        assert decode(data[:end], SnapshotResponse).error.startswith("failed to decode request: ")
-        assert end == len(data)
-
-    asyncio.run(run())
+async def test_a_header_that_is_none_gets_a_response(sent: bytes) -> None:
+    one, two = memory_pair()
+    serving = asyncio.get_running_loop().create_task(serve(two, _Caller()))
+    await one.write(sent)
+    await one.write_eof()
+    data = b""
+    while part := await one.read():
+        data += part
+    await serving
+    end = size_of_first(data)
+    assert decode(data[:end], SnapshotResponse).error.startswith("failed to decode request: ")
+    assert end == len(data)
 
 
-def test_the_header_may_come_in_chunks_and_with_the_body() -> None:
-    async def run() -> None:
-        one, two = memory_pair()
-        serving = asyncio.get_running_loop().create_task(serve(two, _Caller()))
-        data = encode(SnapshotRequest("dc1")) + b"body"
-        for byte in data:
-            await one.write(bytes([byte]))
-            await asyncio.sleep(0)
-        await one.write_eof()
-        response = b""
-        while part := await one.read():
-            response += part
-        await serving
-        end = size_of_first(response)
-        assert decode(response[:end], SnapshotResponse).index == 4
-        assert response[end:] == b"".join(BIG)
-
-    asyncio.run(run())
+async def test_the_header_may_come_in_chunks_and_with_the_body() -> None:
+    one, two = memory_pair()
+    serving = asyncio.get_running_loop().create_task(serve(two, _Caller()))
+    data = encode(SnapshotRequest("dc1")) + b"body"
+    for byte in data:
+        await one.write(bytes([byte]))
+        await asyncio.sleep(0)
+    await one.write_eof()
+    response = b""
+    while part := await one.read():
+        response += part
+    await serving
+    end = size_of_first(response)
+    assert decode(response[:end], SnapshotResponse).index == 4
+    assert response[end:] == b"".join(BIG)
 
 
-def test_a_peer_that_takes_or_sends_nothing_holds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_a_peer_that_takes_or_sends_nothing_holds_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(snapshot_stream, "IDLE_S", 0.01)
     released: list[bool] = []
 
@@ -248,25 +227,22 @@ def test_a_peer_that_takes_or_sends_nothing_holds_nothing(monkeypatch: pytest.Mo
                 return await super().snapshot(request, body)
             return SnapshotResponse(), SnapshotBody(endless, lambda: released.append(True))
 
-    async def run() -> None:
-        one, two = memory_pair()
-        await one.write(encode(SnapshotRequest()))
-        with pytest.raises(StreamError, match="took no bytes"):
-            await asyncio.wait_for(serve(two, Endless()), 10)
-        assert released == [True]
-        one, two = memory_pair()
-        await one.write(encode(SnapshotRequest(op=SnapshotOp.RESTORE)) + b"some")
+    one, two = memory_pair()
+    await one.write(encode(SnapshotRequest()))
+    with pytest.raises(StreamError, match="took no bytes"):
         await asyncio.wait_for(serve(two, Endless()), 10)
-        response = await one.read()
-        assert "sent no bytes" in decode(response, SnapshotResponse).error
+    assert released == [True]
+    one, two = memory_pair()
+    await one.write(encode(SnapshotRequest(op=SnapshotOp.RESTORE)) + b"some")
+    await asyncio.wait_for(serve(two, Endless()), 10)
+    response = await one.read()
+    assert "sent no bytes" in decode(response, SnapshotResponse).error
 
-    virtual_time.run(run())
 
-
-def test_who_cannot_be_dialled_has_got_nothing() -> None:
+async def test_who_cannot_be_dialled_has_got_nothing() -> None:
     class Nowhere:
         async def dial(self, to: Destination, purpose: Purpose, _deadline: float) -> MemoryStream:
             raise HopError(DialStage.DIAL, to.datacenter, "refused")
 
     with pytest.raises(HopError):
-        asyncio.run(call(Nowhere(), TO, SnapshotRequest(), nothing(), 99.0))
+        await call(Nowhere(), TO, SnapshotRequest(), nothing(), 99.0)

@@ -18,7 +18,9 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
-from tests.support.rpc_support import Service, run, soon
+from tests.support.rpc_support import Service, soon
+
+pytestmark = pytest.mark.deadline(60)
 
 
 class Connection:
@@ -54,22 +56,19 @@ async def dialled(listener: RpcListener, purpose: Purpose = Purpose.RPC_SINGLE) 
     return stream
 
 
-def test_a_call_larger_than_its_method_needs_is_answered_with_an_error() -> None:
-    async def test() -> None:
-        service = Service()
-        async with service.listening() as listener:
-            stream = await dialled(listener)
-            body = b"\xdb" + (REQUEST_BYTES_MAX + 1).to_bytes(4, "big") + bytes(REQUEST_BYTES_MAX)
-            stream.write_nowait(encode_request("Status.Leader", 7, body))
-            decoder = response_decoder()
-            while (response := decoder.next()) is None:
-                decoder.feed(await stream.read())
-            assert response.seq == 7
-            assert response.error == "the request of Status.Leader is larger than 1048576 bytes"
-            assert service.calls == []
-            stream.abort()
-
-    run(test)
+async def test_a_call_larger_than_its_method_needs_is_answered_with_an_error() -> None:
+    service = Service()
+    async with service.listening() as listener:
+        stream = await dialled(listener)
+        body = b"\xdb" + (REQUEST_BYTES_MAX + 1).to_bytes(4, "big") + bytes(REQUEST_BYTES_MAX)
+        stream.write_nowait(encode_request("Status.Leader", 7, body))
+        decoder = response_decoder()
+        while (response := decoder.next()) is None:
+            decoder.feed(await stream.read())
+        assert response.seq == 7
+        assert response.error == "the request of Status.Leader is larger than 1048576 bytes"
+        assert service.calls == []
+        stream.abort()
 
 
 def _text_of(size: int) -> bytes:
@@ -83,56 +82,43 @@ def _text_of(size: int) -> bytes:
         ("ACL.TokenBatchRead", r"the request of ACL\.TokenBatchRead is larger than 8454144 bytes"),
     ],
 )
-def test_a_caller_that_is_still_sending_a_huge_value_gets_the_reason(
+async def test_a_caller_that_is_still_sending_a_huge_value_gets_the_reason(
     method: str, error: str
 ) -> None:
-    async def test() -> None:
-        service = Service()
-        async with service.listening() as listener:
-            connection = PooledConnection(await dialled(listener, Purpose.RPC_MULTI), 0.0, 1)
-            with pytest.raises(RemoteError, match=error):
-                await connection.call(method, _text_of(9_000_000), soon())
-            assert service.calls == []
-            await connection.aclose()
-
-    run(test)
+    service = Service()
+    async with service.listening() as listener:
+        connection = PooledConnection(await dialled(listener, Purpose.RPC_MULTI), 0.0, 1)
+        with pytest.raises(RemoteError, match=error):
+            await connection.call(method, _text_of(9_000_000), soon())
+        assert service.calls == []
+        await connection.aclose()
 
 
-def test_a_server_accepts_the_values_that_its_own_limits_allow() -> None:
-    async def test() -> None:
-        service = Service(shared=SharedLimits(value_bytes_max=3_000_000))
-        async with service.listening() as listener:
-            stream = await dialled(listener)
-            stream.write_nowait(encode_request("KVS.Apply", 1, _text_of(3_000_000)))
-            await until(lambda: service.calls == ["KVS.Apply"])
-            stream.abort()
-
-    run(test)
+async def test_a_server_accepts_the_values_that_its_own_limits_allow() -> None:
+    service = Service(shared=SharedLimits(value_bytes_max=3_000_000))
+    async with service.listening() as listener:
+        stream = await dialled(listener)
+        stream.write_nowait(encode_request("KVS.Apply", 1, _text_of(3_000_000)))
+        await until(lambda: service.calls == ["KVS.Apply"])
+        stream.abort()
 
 
-def test_a_message_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_message_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_session, "MESSAGE_S", 0.05)
-
-    async def test() -> None:
-        async with Service().listening() as listener:
-            stream = await dialled(listener)
-            assert await RpcClientStream(stream).call("Test.Echo", b"\x05") == b"\x05"
-            await stream.write(encode_request("Test.Echo", 2, b"\xa5never")[:-1])
-            assert await stream.read() == b""
-            await stream.aclose()
-
-    run(test)
+    async with Service().listening() as listener:
+        stream = await dialled(listener)
+        assert await RpcClientStream(stream).call("Test.Echo", b"\x05") == b"\x05"
+        await stream.write(encode_request("Test.Echo", 2, b"\xa5never")[:-1])
+        assert await stream.read() == b""
+        await stream.aclose()
 
 
-def test_our_own_calls_are_refused_before_they_are_sent() -> None:
+async def test_our_own_calls_are_refused_before_they_are_sent() -> None:
     from proconsul.rpc.client.pool import ConnectionPool
     from proconsul.telemetry.metrics import Metrics
     from tests.unit.rpc.client.test_pool import S1, MemoryDialer
 
-    async def test() -> None:
-        pool = ConnectionPool(MemoryDialer(Service()), Metrics())
-        with pytest.raises(RemoteError, match="larger than 1048576 bytes"):
-            await pool.rpc(S1, "Status.Leader", bytes(REQUEST_BYTES_MAX + 1), soon())
-        await pool.aclose()
-
-    run(test)
+    pool = ConnectionPool(MemoryDialer(Service()), Metrics())
+    with pytest.raises(RemoteError, match="larger than 1048576 bytes"):
+        await pool.rpc(S1, "Status.Leader", bytes(REQUEST_BYTES_MAX + 1), soon())
+    await pool.aclose()

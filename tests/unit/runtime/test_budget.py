@@ -48,20 +48,17 @@ def test_a_request_is_not_refused_for_its_own_size() -> None:
     assert account.size == 10 * LARGE
 
 
-def test_a_request_pays_only_for_its_own_task_and_only_until_it_ends() -> None:
+async def test_a_request_pays_only_for_its_own_task_and_only_until_it_ends() -> None:
     async def refresh() -> None:
         charge(LARGE)
 
-    async def request() -> None:
-        budget = ByteBudget[Hashable](LARGE)
-        with Account(budget):
-            charge(LARGE)
-            await asyncio.create_task(refresh())
-            assert budget.total == LARGE
+    budget = ByteBudget[Hashable](LARGE)
+    with Account(budget):
         charge(LARGE)
-        assert budget.total == 0
-
-    asyncio.run(request())
+        await asyncio.create_task(refresh())
+        assert budget.total == LARGE
+    charge(LARGE)
+    assert budget.total == 0
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.sampled_from([b"", b"a", b"bb", b"cccc"]))))

@@ -9,7 +9,6 @@ import time
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 
@@ -21,12 +20,12 @@ async def output(script: str, stdin: bytes = b"", **environment: str) -> tuple[b
         return b"".join(chunks), await command.status()
 
 
-def test_input_environment_and_status() -> None:
+async def test_input_environment_and_status() -> None:
     script = "cat; echo $WORD >&2; exit 4"
-    assert uvloop.run(output(script, b"in ", WORD="out")) == (b"in out\n", 4)
+    assert await output(script, b"in ", WORD="out") == (b"in out\n", 4)
 
 
-def test_a_command_that_is_over_before_its_input_was_written_is_no_fault(
+async def test_a_command_that_is_over_before_its_input_was_written_is_no_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def write(_writer: object, _data: bytes) -> None:
@@ -34,19 +33,19 @@ def test_a_command_that_is_over_before_its_input_was_written_is_no_fault(
         raise RuntimeError("unable to perform operation on it; the handler is closed")
 
     monkeypatch.setattr(asyncio.StreamWriter, "write", write)
-    assert uvloop.run(output("exit 3", b"x")) == (b"", 3)
+    assert await output("exit 3", b"x") == (b"", 3)
 
 
-def test_without_input_a_command_reads_its_end_immediately() -> None:
-    assert uvloop.run(output("cat; echo over")) == (b"over\n", 0)
+async def test_without_input_a_command_reads_its_end_immediately() -> None:
+    assert await output("cat; echo over") == (b"over\n", 0)
 
 
-def test_what_cannot_be_started() -> None:
+async def test_what_cannot_be_started() -> None:
     with pytest.raises(CommandFailed, match="/no/such"):
-        uvloop.run(start_command(["/no/such"]))
+        await start_command(["/no/such"])
 
 
-def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
+async def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
     async def leave() -> int:
         words = shell_command(f"echo $$ > {tmp_path}/pid; sleep 60 & wait")
         async with await start_command(words):
@@ -55,7 +54,7 @@ def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
                     await asyncio.sleep(0.01)
             return int((tmp_path / "pid").read_text())
 
-    group = uvloop.run(leave())
+    group = await leave()
     deadline = time.monotonic() + 60
     while True:
         try:
@@ -63,10 +62,10 @@ def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
         except ProcessLookupError:
             return
         assert time.monotonic() < deadline, "a child outlived its command"
-        time.sleep(0.01)
+        await asyncio.sleep(0.01)
 
 
-def test_the_end_of_the_block_closes_a_pipe_that_a_child_still_holds() -> None:
+async def test_the_end_of_the_block_closes_a_pipe_that_a_child_still_holds() -> None:
     async def is_closed() -> bool:
         command = await start_command(shell_command("sleep 600 & echo $!"))
         async with asyncio.timeout(60), command:
@@ -78,4 +77,4 @@ def test_the_end_of_the_block_closes_a_pipe_that_a_child_still_holds() -> None:
         finally:
             os.kill(child, signal.SIGKILL)
 
-    assert uvloop.run(is_closed())
+    assert await is_closed()

@@ -13,7 +13,6 @@ from proconsul.runtime import encoder
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
-from proconsul.testing import virtual_time
 from tests.support.scheduling import one_step_at_a_time
 
 MIB = 1 << 20
@@ -48,89 +47,74 @@ class _World:
         return sum(map(len, await body if isinstance(body, SingleFlight) else body))
 
 
-def test_the_memory_does_not_grow_with_the_number_of_clients() -> None:
-    async def run() -> None:
-        world = _World()
-        assert await asyncio.gather(*(world.get(n, 20 * MIB) for n in range(60))) == [20 * MIB] * 60
-        assert world.peak <= 2 * encoder.ENCODING_BYTES_MAX + encoder.SLOTS * 20 * MIB
-
-    asyncio.run(run())
+async def test_the_memory_does_not_grow_with_the_number_of_clients() -> None:
+    world = _World()
+    assert await asyncio.gather(*(world.get(n, 20 * MIB) for n in range(60))) == [20 * MIB] * 60
+    assert world.peak <= 2 * encoder.ENCODING_BYTES_MAX + encoder.SLOTS * 20 * MIB
 
 
 @pytest.mark.parametrize("size", [MIB // 2, 3 * MIB])
 @pytest.mark.parametrize("who", [0, "another"])
-def test_a_moderate_body_does_not_wait_for_huge_ones(size: int, who: Hashable) -> None:
-    async def run() -> None:
-        world = _World()
-        huge = [asyncio.create_task(world.get(n % 5, 1000 * MIB)) for n in range(20)]
-        for _ in range(3000):
-            await asyncio.sleep(0)
-        await world.get(who, size)
-        assert world.finished == [size]
-        for task in huge:
-            task.cancel()
-
-    asyncio.run(run())
+async def test_a_moderate_body_does_not_wait_for_huge_ones(size: int, who: Hashable) -> None:
+    world = _World()
+    huge = [asyncio.create_task(world.get(n % 5, 1000 * MIB)) for n in range(20)]
+    for _ in range(3000):
+        await asyncio.sleep(0)
+    await world.get(who, size)
+    assert world.finished == [size]
+    for task in huge:
+        task.cancel()
 
 
-def test_a_body_is_shared_only_for_an_equal_key_and_value_and_until_it_expires() -> None:
-    async def run() -> None:
-        world = _World(cache_s=1)
-        await asyncio.gather(*(world.get(n, MIB, "key") for n in range(20)))
-        await world.get("late", MIB, "key")
-        assert world.finished == [MIB]
-        assert await world.get("a", 2 * MIB, "key") == 2 * MIB
-        await asyncio.sleep(2)
-        assert not world.encoder._entries
-
-    virtual_time.run(run())
+@pytest.mark.virtual_time
+async def test_a_body_is_shared_only_for_an_equal_key_and_value_and_until_it_expires() -> None:
+    world = _World(cache_s=1)
+    await asyncio.gather(*(world.get(n, MIB, "key") for n in range(20)))
+    await world.get("late", MIB, "key")
+    assert world.finished == [MIB]
+    assert await world.get("a", 2 * MIB, "key") == 2 * MIB
+    await asyncio.sleep(2)
+    assert not world.encoder._entries
 
 
-def test_the_cache_is_bounded_in_bytes() -> None:
-    async def run() -> None:
-        world = _World()
-        for key in range(20):
-            await world.get("a", 10 * MIB, key)
-        await world.get("a", 20 * MIB, "too large")
-        assert list(world.encoder._entries) == [14, 15, 16, 17, 18, 19]
-
-    asyncio.run(run())
+async def test_the_cache_is_bounded_in_bytes() -> None:
+    world = _World()
+    for key in range(20):
+        await world.get("a", 10 * MIB, key)
+    await world.get("a", 20 * MIB, "too large")
+    assert list(world.encoder._entries) == [14, 15, 16, 17, 18, 19]
 
 
-def test_abandoned_and_failed_bodies_leave_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_abandoned_and_failed_bodies_leave_nothing_behind(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("proconsul.runtime.single_flight.LINGER_S", 0)
 
     def failing() -> Iterator[bytes]:
         yield BATCH
         raise ValueError("no encoding")
 
-    async def run() -> None:
-        world = _World()
-        for iterations in range(0, 600, 37):
-            tasks = [asyncio.create_task(world.get("a", 10_000 * MIB, n)) for n in range(5)]
-            for _ in range(iterations):
-                await asyncio.sleep(0)
-            for task in tasks:
-                task.cancel()
-            body = world.encoder.encode(None, 100, failing, "failing")
-            assert isinstance(body, SingleFlight)
-            with pytest.raises(ValueError, match="no encoding"):
-                await body
-        await world.get("a", 20 * MIB)
-        assert not world.encoder._entries
-        assert world.held == world.encoder._rows.total == world.encoder._encoding.total == 0
-
-    asyncio.run(run())
+    world = _World()
+    for iterations in range(0, 600, 37):
+        tasks = [asyncio.create_task(world.get("a", 10_000 * MIB, n)) for n in range(5)]
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        for task in tasks:
+            task.cancel()
+        body = world.encoder.encode(None, 100, failing, "failing")
+        assert isinstance(body, SingleFlight)
+        with pytest.raises(ValueError, match="no encoding"):
+            await body
+    await world.get("a", 20 * MIB)
+    assert not world.encoder._entries
+    assert world.held == world.encoder._rows.total == world.encoder._encoding.total == 0
 
 
-def test_waiting_bodies_are_limited_in_rows_but_moderate_ones_are_still_accepted() -> None:
-    async def run() -> None:
-        world = _World()
-        large = [world.get(who, MIB, rows=1_000_000) for who in "aaabbc"]
-        results = await asyncio.gather(*large, world.get("a", MIB), return_exceptions=True)
-        assert [at for at, result in enumerate(results) if isinstance(result, BusyError)] == [2, 5]
-
-    asyncio.run(run())
+async def test_waiting_bodies_are_limited_in_rows_but_moderate_ones_are_still_accepted() -> None:
+    world = _World()
+    large = [world.get(who, MIB, rows=1_000_000) for who in "aaabbc"]
+    results = await asyncio.gather(*large, world.get("a", MIB), return_exceptions=True)
+    assert [at for at, result in enumerate(results) if isinstance(result, BusyError)] == [2, 5]
 
 
 def test_large_rows_are_encoded_one_by_one_and_small_ones_together() -> None:
@@ -138,11 +122,8 @@ def test_large_rows_are_encoded_one_by_one_and_small_ones_together() -> None:
     assert [*map(len, batches)] == [1 + len(BATCH), len(BATCH), 32, 8]
 
 
-def test_a_body_of_gigabytes_is_refused_before_it_is_in_memory() -> None:
-    async def run() -> None:
-        world = _World()
-        with pytest.raises(encoder.ResponseTooLargeError):
-            await world.get("a", 20_000 * MIB)
-        assert world.peak < 600 * MIB
-
-    asyncio.run(run())
+async def test_a_body_of_gigabytes_is_refused_before_it_is_in_memory() -> None:
+    world = _World()
+    with pytest.raises(encoder.ResponseTooLargeError):
+        await world.get("a", 20_000 * MIB)
+    assert world.peak < 600 * MIB

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore
-from proconsul.testing import virtual_time
 
 
-def test_a_client_with_many_requests_delays_another_by_one_round() -> None:
+@pytest.mark.virtual_time
+async def test_a_client_with_many_requests_delays_another_by_one_round() -> None:
     slots, served = FairSemaphore(2), list[str]()
 
     async def request(name: str) -> None:
@@ -18,8 +20,5 @@ def test_a_client_with_many_requests_delays_another_by_one_round() -> None:
             served.append(name)
             await asyncio.sleep(1)
 
-    async def scenario() -> None:
-        await asyncio.gather(*map(request, ["greedy"] * 50 + ["operator"]))
-
-    virtual_time.run(scenario())
+    await asyncio.gather(*map(request, ["greedy"] * 50 + ["operator"]))
     assert served.index("operator") == 2

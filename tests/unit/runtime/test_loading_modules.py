@@ -13,7 +13,7 @@ import pytest
 from proconsul.runtime.workers import load
 
 
-def test_the_loop_runs_during_an_import_and_a_cancelled_caller_does_not_end_it(
+async def test_the_loop_runs_during_an_import_and_a_cancelled_caller_does_not_end_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate = threading.Event()
@@ -22,23 +22,19 @@ def test_the_loop_runs_during_an_import_and_a_cancelled_caller_does_not_end_it(
     (tmp_path / "slow_module.py").write_text(
         "from gate_of_import import gate\nopened = gate.wait(60)"
     )
-
-    async def scenario() -> None:
-        first, second = (asyncio.create_task(load("slow_module")) for _ in range(2))
-        await asyncio.sleep(0)
-        first.cancel()
-        await asyncio.wait([first])
-        gate.set()
-        assert (await second).opened
-
-    asyncio.run(scenario())
+    first, second = (asyncio.create_task(load("slow_module")) for _ in range(2))
+    await asyncio.sleep(0)
+    first.cancel()
+    await asyncio.wait([first])
+    gate.set()
+    assert (await second).opened
 
 
-def test_an_import_that_failed_is_tried_again(
+async def test_an_import_that_failed_is_tried_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(ImportError):
-        asyncio.run(load("late_module"))
+        await load("late_module")
     (tmp_path / "late_module.py").write_text("value = 7")
     monkeypatch.syspath_prepend(tmp_path)
-    assert asyncio.run(load("late_module")).value == 7
+    assert (await load("late_module")).value == 7

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import ctypes
 
 import pytest
@@ -24,38 +23,35 @@ class FakeHeap:
         self.trims += 1
 
 
-def test_it_trims_when_much_has_become_free_and_not_again() -> None:
-    async def main() -> None:
-        heap = FakeHeap()
-        trimmer = Trimmer(heap, lambda: 0)
-        seen = []
-        for free in (8, 20, 30, 30, 40, 2, 20, 17, 60):
-            heap.free = free * MB
-            seen.append(await trimmer.trim_if_needed())
-        assert seen == [False, False, True, False, False, False, True, False, True]
-        assert heap.trims == 3
-
+async def test_it_trims_when_much_has_become_free_and_not_again() -> None:
     assert TRIM_BYTES_MIN == 16 * MB
-    asyncio.run(main())
+    heap = FakeHeap()
+    trimmer = Trimmer(heap, lambda: 0)
+    seen = []
+    for free in (8, 20, 30, 30, 40, 2, 20, 17, 60):
+        heap.free = free * MB
+        seen.append(await trimmer.trim_if_needed())
+    assert seen == [False, False, True, False, False, False, True, False, True]
+    assert heap.trims == 3
 
 
-def test_it_trims_when_returned_memory_was_used_and_freed_between_two_looks() -> None:
+async def test_it_trims_when_returned_memory_was_used_and_freed_between_two_looks() -> None:
     heap, resident = FakeHeap(), [50 * MB]
     heap.free = 300 * MB
     trimmer = Trimmer(heap, lambda: resident[0])
-    assert not asyncio.run(trimmer.trim_if_needed())
+    assert not await trimmer.trim_if_needed()
     resident[0] = 350 * MB
-    assert asyncio.run(trimmer.trim_if_needed())
-    assert not asyncio.run(trimmer.trim_if_needed())
+    assert await trimmer.trim_if_needed()
+    assert not await trimmer.trim_if_needed()
 
 
-def test_without_glibc_nothing_happens(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_glibc_nothing_happens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ctypes, "CDLL", lambda name: object())
     assert system_heap() is None
-    assert asyncio.run(Trimmer(None, lambda: 0).trim_if_needed()) is False
+    assert await Trimmer(None, lambda: 0).trim_if_needed() is False
 
 
-def test_what_is_freed_below_something_in_use_is_given_back() -> None:
+async def test_what_is_freed_below_something_in_use_is_given_back() -> None:
     heap = system_heap()
     if heap is None:
         pytest.skip("the C library is not glibc 2.33 or newer")
@@ -69,7 +65,7 @@ def test_what_is_freed_below_something_in_use_is_given_back() -> None:
     full = resident_bytes()
     for block in blocks[:-1]:
         library.free(block)
-    assert asyncio.run(trimmer.trim_if_needed()) is True
+    assert await trimmer.trim_if_needed() is True
     left = resident_bytes()
     library.free(blocks[-1])
     assert full is not None

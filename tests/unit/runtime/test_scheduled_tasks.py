@@ -55,75 +55,63 @@ class Tasks:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_tasks_that_begin_and_end_together_run_a_few_in_each_loop_iteration(
+async def test_tasks_that_begin_and_end_together_run_a_few_in_each_loop_iteration(
     is_cancelled: bool,
 ) -> None:
-    async def run() -> None:
-        tasks = Tasks()
-        started = tasks.start(100)
-        await tasks.until_steps(100)
-        for task in started if is_cancelled else ():
-            task.cancel()
-        tasks.gate.set()
-        await asyncio.wait(started)
-        assert {task.cancelled() for task in started} == {is_cancelled}
-        assert len(tasks.steps) == 200
-        assert tasks.most_per_iteration() <= STEPS_MAX
-
-    asyncio.run(run())
+    tasks = Tasks()
+    started = tasks.start(100)
+    await tasks.until_steps(100)
+    for task in started if is_cancelled else ():
+        task.cancel()
+    tasks.gate.set()
+    await asyncio.wait(started)
+    assert {task.cancelled() for task in started} == {is_cancelled}
+    assert len(tasks.steps) == 200
+    assert tasks.most_per_iteration() <= STEPS_MAX
 
 
-def test_a_host_does_not_wait_behind_another_one_although_both_are_one_client() -> None:
-    async def run() -> None:
-        tasks = Tasks()
-        tasks.gate.set()
-        hosts = ["greedy"] * 100 + ["modest"]
-        await asyncio.gather(*(throttle(tasks._work(host, STEP_S), host) for host in hosts))
-        assert [name for name, _ in tasks.steps].index("modest") < 20
-
-    asyncio.run(run())
+async def test_a_host_does_not_wait_behind_another_one_although_both_are_one_client() -> None:
+    tasks = Tasks()
+    tasks.gate.set()
+    hosts = ["greedy"] * 100 + ["modest"]
+    await asyncio.gather(*(throttle(tasks._work(host, STEP_S), host) for host in hosts))
+    assert [name for name, _ in tasks.steps].index("modest") < 20
 
 
-def test_short_steps_do_not_wait() -> None:
-    async def run() -> None:
-        tasks = Tasks()
-        tasks.gate.set()
-        await asyncio.wait(tasks.start(50, step_s=0.00001))
-        assert tasks.most_per_iteration() == 100
-
-    asyncio.run(run())
+async def test_short_steps_do_not_wait() -> None:
+    tasks = Tasks()
+    tasks.gate.set()
+    await asyncio.wait(tasks.start(50, step_s=0.00001))
+    assert tasks.most_per_iteration() == 100
 
 
-def test_a_client_with_one_task_overtakes_a_client_with_a_hundred() -> None:
-    async def run() -> None:
-        tasks = Tasks()
-        started = tasks.start(100, "many") + tasks.start(1, "one")
-        await tasks.until_steps(10)
-        assert "one" in dict(tasks.steps)
-        tasks.gate.set()
-        await asyncio.wait(started)
-
-    asyncio.run(run())
+async def test_a_client_with_one_task_overtakes_a_client_with_a_hundred() -> None:
+    tasks = Tasks()
+    started = tasks.start(100, "many") + tasks.start(1, "one")
+    await tasks.until_steps(10)
+    assert "one" in dict(tasks.steps)
+    tasks.gate.set()
+    await asyncio.wait(started)
 
 
 @pytest.mark.parametrize("iterations_before", [0, 1, 2, 5])
-def test_a_task_that_is_cancelled_before_it_began_still_cleans_up(iterations_before: int) -> None:
-    async def run() -> None:
-        tasks = Tasks()
-        started = tasks.start(50)
-        for _ in range(iterations_before):
-            await asyncio.sleep(0)
-        for task in started:
-            task.cancel()
-        await asyncio.wait(started)
-        assert all(task.cancelled() and task.cancelling() == 1 for task in started)
-        assert len(tasks.steps) == 100
-        assert tasks.most_per_iteration() <= 2 * STEPS_MAX
+async def test_a_task_that_is_cancelled_before_it_began_still_cleans_up(
+    iterations_before: int,
+) -> None:
+    tasks = Tasks()
+    started = tasks.start(50)
+    for _ in range(iterations_before):
+        await asyncio.sleep(0)
+    for task in started:
+        task.cancel()
+    await asyncio.wait(started)
+    assert all(task.cancelled() and task.cancelling() == 1 for task in started)
+    assert len(tasks.steps) == 100
+    assert tasks.most_per_iteration() <= 2 * STEPS_MAX
 
-    asyncio.run(run())
 
-
-def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
+@pytest.mark.asyncio_loop
+async def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
     class OwnError(Exception):
         pass
 
@@ -136,7 +124,8 @@ def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
             del future
         return None
 
-    async def run() -> Any:
+    gc.disable()
+    try:
         tasks, future = Tasks(), asyncio.get_running_loop().create_future()
         waiting = asyncio.create_task(throttle(waits(future)))
         await asyncio.sleep(0)
@@ -144,20 +133,13 @@ def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
         others = tasks.start(10)
         future.set_exception(OwnError())
         await asyncio.wait(others)
-        return await waiting
-
-    gc.disable()
-    try:
-        assert asyncio.run(run())() is None
+        assert (await waiting)() is None
     finally:
         gc.enable()
 
 
-def test_a_list_of_tasks_shows_where_a_throttled_task_waits() -> None:
-    async def run() -> None:
-        tasks = Tasks()
-        (task,) = tasks.start(1)
-        await tasks.until_steps(1)
-        assert "_work" in str(dict(profiling.tasks())[task.get_name()])
-
-    asyncio.run(run())
+async def test_a_list_of_tasks_shows_where_a_throttled_task_waits() -> None:
+    tasks = Tasks()
+    (task,) = tasks.start(1)
+    await tasks.until_steps(1)
+    assert "_work" in str(dict(profiling.tasks())[task.get_name()])

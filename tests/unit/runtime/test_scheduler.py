@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import pytest
-import uvloop
 
 from proconsul.runtime import scheduler
 from proconsul.runtime.clients import BusyError, caller, client
@@ -24,6 +22,7 @@ from proconsul.runtime.scheduler import (
     start_steps,
 )
 from proconsul.util.steps import Steps
+from tests.support.event_loops import on_both_loops
 
 STEP_S = 1 / 4096
 
@@ -46,15 +45,9 @@ class Load:
         return start_steps(self.steps(name or owner, count))
 
 
-def on_both_loops(test: Callable[[Load], Awaitable[None]]) -> Callable[[], None]:
-    async def main() -> None:
-        await test(Load())
-
-    def run() -> None:
-        asyncio.run(main())
-        uvloop.run(main())
-
-    return run
+@pytest.fixture
+async def load() -> Load:
+    return Load()
 
 
 @on_both_loops

@@ -55,28 +55,25 @@ class Gate:
         return max(self._worked.values())
 
 
-def test_small_writes_continue_a_few_at_a_time() -> None:
-    async def scenario() -> int:
-        async def write(_request: Request) -> Response:
-            await gate.work()
-            return Response(200)
+async def test_small_writes_continue_a_few_at_a_time() -> None:
+    async def write(_request: Request) -> Response:
+        await gate.work()
+        return Response(200)
 
-        gate, server = Gate(), HttpServer(write)
-        connections = [HttpConnection(server) for _ in range(TASKS)]
-        for connection in connections:
-            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-            connection.data_received(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-        most = await gate.most_per_iteration()
-        for connection in connections:
-            connection.connection_lost(None)
-        await server.aclose(0)
-        return most
-
-    assert asyncio.run(scenario()) <= 10
+    gate, server = Gate(), HttpServer(write)
+    connections = [HttpConnection(server) for _ in range(TASKS)]
+    for connection in connections:
+        connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+        connection.data_received(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
+    most = await gate.most_per_iteration()
+    for connection in connections:
+        connection.connection_lost(None)
+    await server.aclose(0)
+    assert most <= 10
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
-def test_dns_questions_continue_a_few_at_a_time(kind: socket.SocketKind) -> None:
+async def test_dns_questions_continue_a_few_at_a_time(kind: socket.SocketKind) -> None:
     async def scenario() -> int:
         gate = Gate()
         listener = DnsListener(lambda *_: gate.work())
@@ -92,10 +89,10 @@ def test_dns_questions_continue_a_few_at_a_time(kind: socket.SocketKind) -> None
             for asker in askers:
                 asker.close()
 
-    assert asyncio.run(scenario()) <= 10
+    assert await scenario() <= 10
 
 
-def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
+async def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
     async def scenario() -> int:
         gate, everything = Gate(), AllowAll()
 
@@ -115,4 +112,4 @@ def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
                 await cache.get(HEALTH_SERVICES, ServiceSpecificRequest(service_name=f"s{number}"))
             return await gate.most_per_iteration()
 
-    assert asyncio.run(scenario()) <= 10
+    assert await scenario() <= 10

@@ -11,71 +11,59 @@ from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.workers import WorkerPool, compute
 
 
-def test_results_and_errors_come_back() -> None:
-    async def main() -> None:
-        threads = WorkerPool("test", 1)
-        assert await threads.run(lambda: 42) == 42
-        with pytest.raises(ZeroDivisionError):
-            await threads.run(lambda: 1 // 0)
-        assert await threads.run(lambda: 43) == 43
-
-    asyncio.run(main())
+async def test_results_and_errors_come_back() -> None:
+    threads = WorkerPool("test", 1)
+    assert await threads.run(lambda: 42) == 42
+    with pytest.raises(ZeroDivisionError):
+        await threads.run(lambda: 1 // 0)
+    assert await threads.run(lambda: 43) == 43
 
 
-def test_an_abandoned_call_counts_until_it_returns() -> None:
-    async def main() -> None:
-        threads = WorkerPool("test", calls_max=1)
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.01):
-                await threads.run(release.wait)
-        with pytest.raises(BusyError, match="1 earlier call"):
-            await threads.run(lambda: 1)
-        release.set()
-        async with asyncio.timeout(10):
-            while True:
-                try:
-                    assert await threads.run(lambda: 2) == 2
-                    return
-                except BusyError:
-                    await asyncio.sleep(0.01)
-
+async def test_an_abandoned_call_counts_until_it_returns() -> None:
     release = threading.Event()
-    asyncio.run(main())
+    threads = WorkerPool("test", calls_max=1)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.01):
+            await threads.run(release.wait)
+    with pytest.raises(BusyError, match="1 earlier call"):
+        await threads.run(lambda: 1)
+    release.set()
+    async with asyncio.timeout(10):
+        while True:
+            try:
+                assert await threads.run(lambda: 2) == 2
+                return
+            except BusyError:
+                await asyncio.sleep(0.01)
 
 
-def test_the_loop_ends_without_its_threads() -> None:
-    async def main() -> None:
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.01):
-                await WorkerPool("abandoned", 1).run(release.wait)
-
+async def test_the_loop_ends_without_its_threads() -> None:
     release = threading.Event()
-    asyncio.run(main())
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.01):
+            await WorkerPool("abandoned", 1).run(release.wait)
     (thread,) = (each for each in threading.enumerate() if each.name == "abandoned")
     release.set()
     thread.join(10)
     assert not thread.is_alive()
 
 
-def test_a_client_that_abandons_its_computations_does_not_occupy_all_threads() -> None:
+async def test_a_client_that_abandons_its_computations_does_not_occupy_all_threads() -> None:
     def hang() -> None:
         started.append(True)
         release.wait()
 
-    async def main() -> None:
-        client.set("greedy")
-        for _ in range(5):
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(compute(hang), 0.02)
-        client.set("other")
-        assert await compute(abs, -1) == 1
-        release.set()
-        client.set("greedy")
-        await compute(abs, -1)
-        assert len(started) <= 1
-
     started, release = list[bool](), threading.Event()
-    asyncio.run(main())
+    client.set("greedy")
+    for _ in range(5):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(compute(hang), 0.02)
+    client.set("other")
+    assert await compute(abs, -1) == 1
+    release.set()
+    client.set("greedy")
+    await compute(abs, -1)
+    assert len(started) <= 1
 
 
 class Panic(BaseException):
@@ -83,15 +71,14 @@ class Panic(BaseException):
 
 
 @pytest.mark.parametrize("kind", [StopIteration, Panic])
-def test_an_unusual_error_costs_neither_a_thread_nor_a_slot(kind: type[BaseException]) -> None:
+async def test_an_unusual_error_costs_neither_a_thread_nor_a_slot(
+    kind: type[BaseException],
+) -> None:
     def fail() -> None:
         raise kind
 
-    async def main() -> None:
-        async with asyncio.timeout(10):
-            for _ in range(3):
-                with pytest.raises(RuntimeError, match=kind.__name__):
-                    await compute(fail)
-            assert await compute(abs, -1) == 1
-
-    asyncio.run(main())
+    async with asyncio.timeout(10):
+        for _ in range(3):
+            with pytest.raises(RuntimeError, match=kind.__name__):
+                await compute(fail)
+        assert await compute(abs, -1) == 1

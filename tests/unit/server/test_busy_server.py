@@ -31,46 +31,40 @@ def longest_silence_s(followers: list[Server], seconds: float) -> float:
     return longest
 
 
-def test_ten_busy_seconds_cost_neither_leadership_nor_members(
+async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "proconsul")
+    metrics = [Metrics() for _ in range(3)]
+    servers = [
+        Server(
+            server_config(f"s{i}", tmp_path / f"s{i}", bootstrap_expect=3, raft=Config.scaled(4)),
+            counted,
+        )
+        for i, counted in enumerate(metrics)
+    ]
+    async with asyncio.timeout(90), running(*servers):
+        await until(lambda: any(s.ready_for_consistent_reads for s in servers), 30)
+        leader = next(s for s in servers if s.is_leader)
+        await until(lambda: all(len(s.lan.members()) == 3 for s in servers))
+        terms = [server.raft.stats()["term"] for server in servers]
 
-    async def run() -> None:
-        metrics = [Metrics() for _ in range(3)]
-        servers = [
-            Server(
-                server_config(
-                    f"s{i}", tmp_path / f"s{i}", bootstrap_expect=3, raft=Config.scaled(4)
-                ),
-                counted,
-            )
-            for i, counted in enumerate(metrics)
-        ]
-        async with asyncio.timeout(90), running(*servers):
-            await until(lambda: any(s.ready_for_consistent_reads for s in servers), 30)
-            leader = next(s for s in servers if s.is_leader)
-            await until(lambda: all(len(s.lan.members()) == 3 for s in servers))
-            terms = [server.raft.stats()["term"] for server in servers]
+        followers = [server for server in servers if server is not leader]
+        caplog.clear()
 
-            followers = [server for server in servers if server is not leader]
-            caplog.clear()
+        silence_s = longest_silence_s(followers, BUSY_S)
 
-            silence_s = longest_silence_s(followers, BUSY_S)
-
-            assert [server.raft.stats()["term"] for server in servers] == terms
-            assert leader.is_leader
-            assert 0 < silence_s < Config.scaled(4).heartbeat_timeout_s
-            assert "no acks received" not in caplog.text, "a probe was not answered in time"
-            await asyncio.sleep(0.1)  # what gossip has told meanwhile
-            for server, counted in zip(servers, metrics, strict=True):
-                statuses = {member.status for member in server.lan.members()}
-                assert statuses == {MemberStatus.ALIVE}
-                failures = (("network", "lan"),)
-                assert counted.counter("consul.serf.member.failed", failures) == 0
-            entry = kv.DirEntry.of("after", b"v")
-            await followers[0].call(
-                methods.KVS_APPLY, kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=entry)
-            )
-
-    asyncio.run(run())
+        assert [server.raft.stats()["term"] for server in servers] == terms
+        assert leader.is_leader
+        assert 0 < silence_s < Config.scaled(4).heartbeat_timeout_s
+        assert "no acks received" not in caplog.text, "a probe was not answered in time"
+        await asyncio.sleep(0.1)  # what gossip has told meanwhile
+        for server, counted in zip(servers, metrics, strict=True):
+            statuses = {member.status for member in server.lan.members()}
+            assert statuses == {MemberStatus.ALIVE}
+            failures = (("network", "lan"),)
+            assert counted.counter("consul.serf.member.failed", failures) == 0
+        entry = kv.DirEntry.of("after", b"v")
+        await followers[0].call(
+            methods.KVS_APPLY, kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=entry)
+        )

@@ -28,7 +28,7 @@ class _Raft:
         self.members.remove("a")
 
 
-def test_leadership_that_comes_late_is_passed_on() -> None:
+async def test_leadership_that_comes_late_is_passed_on() -> None:
     raft = _Raft()
 
     class _Pool:
@@ -37,11 +37,7 @@ def test_leadership_that_comes_late_is_passed_on() -> None:
 
     config = SimpleNamespace(identity=SimpleNamespace(node_id="a"), leave_drain_s=0.0)
     gossip, routes = SimpleNamespace(wan=None, lan=_Pool()), SimpleNamespace(is_leaving=False)
-
-    async def run() -> None:
-        async with asyncio.timeout(30):
-            await departure.leave(*cast("Any", (config, raft, gossip, routes)))
-
-    asyncio.run(run())
+    async with asyncio.timeout(30):
+        await departure.leave(*cast("Any", (config, raft, gossip, routes)))
     assert raft.transfers == 1
     assert not raft.is_leader

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
@@ -129,25 +128,21 @@ def requests(method: Method, token: str, **sizes: Any) -> Iterator[tuple[str, by
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_no_large_field_of_an_anonymous_request_reaches_the_log(
+async def test_no_large_field_of_an_anonymous_request_reaches_the_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.CRITICAL)  # parallel workers cannot report a log that is not UTF-8
-
-    async def run() -> None:
-        acl = AclSettings(enabled=True, default_policy="deny", master_token=MASTER)
-        config = server_config("s1", bootstrap=True, acl=acl, connect_enabled=True, reconcile_s=600)
-        server = Server(config, Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
-            peer, before = PeerInfo(("10.0.0.2", 1)), server.store.version
-            for name, method in METHODS.items():
-                for path, body in requests(method, "", texts=TEXTS, counts=COUNTS):
-                    with suppress(ProconsulError):
-                        await server._forwarder.dispatch(name, body, peer)
-                    assert server.store.version == before, f"{name}{path} reached the log"
-
-    asyncio.run(run())
+    acl = AclSettings(enabled=True, default_policy="deny", master_token=MASTER)
+    config = server_config("s1", bootstrap=True, acl=acl, connect_enabled=True, reconcile_s=600)
+    server = Server(config, Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
+        peer, before = PeerInfo(("10.0.0.2", 1)), server.store.version
+        for name, method in METHODS.items():
+            for path, body in requests(method, "", texts=TEXTS, counts=COUNTS):
+                with suppress(ProconsulError):
+                    await server._forwarder.dispatch(name, body, peer)
+                assert server.store.version == before, f"{name}{path} reached the log"
 
 
 def _is_quiet(server: Server) -> bool:
@@ -166,7 +161,7 @@ ODD_VALUES = {
 
 
 @pytest.mark.parametrize("odd", ODD_VALUES.values(), ids=ODD_VALUES)
-def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
+async def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
     odd: bytes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.CRITICAL)
@@ -177,32 +172,28 @@ def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
     monkeypatch.setitem(
         VALID, methods.CATALOG_REGISTER, {"Address": "10.0.0.1", "Service": _SERVICE}
     )
+    config = server_config("s1", bootstrap=True, connect_enabled=True, reconcile_s=600)
+    server, stored = Server(config, Metrics()), list[str]()
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
+        propose, commands = server.context._raft.apply, list[bytes]()
 
-    async def run() -> None:
-        config = server_config("s1", bootstrap=True, connect_enabled=True, reconcile_s=600)
-        server, stored = Server(config, Metrics()), list[str]()
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
-            propose, commands = server.context._raft.apply, list[bytes]()
+        def note(data: bytes, deadline: float) -> Any:
+            commands.append(data)
+            return propose(data, deadline)
 
-            def note(data: bytes, deadline: float) -> Any:
-                commands.append(data)
-                return propose(data, deadline)
-
-            monkeypatch.setattr(server.context._raft, "apply", note)
-            for method in (method for method in METHODS.values() if not method.is_read):
-                for path, body in requests(method, "", texts=(_PLACE,), counts=()):
-                    odd_body = body.replace(encode(_PLACE), odd)
-                    with suppress(ProconsulError):
-                        await server._forwarder.dispatch(
-                            method.name, odd_body, PeerInfo(("10.0.0.2", 1))
-                        )
-                    if any(odd[-4:] in command for command in commands):
-                        stored.append(method.name + path)
-                    commands.clear()
-        assert not stored, "\n".join(stored)
-
-    asyncio.run(run())
+        monkeypatch.setattr(server.context._raft, "apply", note)
+        for method in (method for method in METHODS.values() if not method.is_read):
+            for path, body in requests(method, "", texts=(_PLACE,), counts=()):
+                odd_body = body.replace(encode(_PLACE), odd)
+                with suppress(ProconsulError):
+                    await server._forwarder.dispatch(
+                        method.name, odd_body, PeerInfo(("10.0.0.2", 1))
+                    )
+                if any(odd[-4:] in command for command in commands):
+                    stored.append(method.name + path)
+                commands.clear()
+    assert not stored, "\n".join(stored)
 
 
 _ODD_SERVICE = {"Node": "n", "Service": {"Service": "web", "Proxy": {"Config": {"a": {1: 2}}}}}

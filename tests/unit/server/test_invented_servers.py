@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,34 +12,28 @@ from proconsul.server.bootstrap import Bootstrapper
 from tests.support.server_support import identity
 
 
-def test_servers_that_join_together_are_looked_at_once_and_too_many_begin_no_cluster() -> None:
+async def test_servers_that_join_together_are_looked_at_once_and_too_many_begin_no_cluster() -> (
+    None
+):
     looks: list[None] = []
     raft: Any = SimpleNamespace(has_state=False)
-
-    async def main() -> None:
-        async with TaskScope("test") as scope:
-            bootstrapper = Bootstrapper(
-                identity("s1"), 3, raft, raft, lambda: looks.append(None), scope
-            )
-            for _ in range(1000):
-                bootstrapper.server_joined()
-            await scope.ended(10)
-            assert (len(looks), bootstrapper.waiting) == (1, True)
-
-    asyncio.run(main())
+    async with TaskScope("test") as scope:
+        bootstrapper = Bootstrapper(
+            identity("s1"), 3, raft, raft, lambda: looks.append(None), scope
+        )
+        for _ in range(1000):
+            bootstrapper.server_joined()
+        await scope.ended(10)
+        assert (len(looks), bootstrapper.waiting) == (1, True)
 
 
-def test_only_so_many_failed_datacenters_are_probed() -> None:
+async def test_only_so_many_failed_datacenters_are_probed() -> None:
     unused: Any = None
-
-    async def main() -> None:
-        async with TaskScope("test") as scope:
-            outages = Outages(scope, lambda _: [], unused, unused)
-            for number in range(1000):
-                outages.suspect(f"dc{number}", TimeoutError())
-            assert len(scope) == PROBED_MAX
-
-    asyncio.run(main())
+    async with TaskScope("test") as scope:
+        outages = Outages(scope, lambda _: [], unused, unused)
+        for number in range(1000):
+            outages.suspect(f"dc{number}", TimeoutError())
+        assert len(scope) == PROBED_MAX
 
 
 def test_the_status_report_has_all_known_datacenters_and_only_so_many_others() -> None:

@@ -25,25 +25,24 @@ from proconsul.server.acl import leader
 from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedTokens
 from proconsul.server.kv.leader import LockDelays
 from tests.support.acl_in_memory import AclInMemory
-from tests.support.authority_support import made_primary, run
+from tests.support.authority_support import made_primary
 from tests.support.secondary_support import Secondary
 
+pytestmark = pytest.mark.deadline(20)
 
-def test_a_rotation_is_refused_until_an_old_root_is_removed() -> None:
-    async def test() -> None:
-        primary = await made_primary()
-        for _ in range(63):
-            await primary.rotate()
-        with pytest.raises(CaError, match="at most 64 roots"):
-            await primary.rotate()
-        assert len(primary.store.tables.ca_provider_states) == 1
-        await primary.leaf()
-        primary.now_ns += 7 * 24 * 3600 * 10**9
-        await primary.ca.prune()
+
+async def test_a_rotation_is_refused_until_an_old_root_is_removed() -> None:
+    primary = await made_primary()
+    for _ in range(63):
         await primary.rotate()
-        assert len(primary.root_ids) == 2
-
-    run(test())
+    with pytest.raises(CaError, match="at most 64 roots"):
+        await primary.rotate()
+    assert len(primary.store.tables.ca_provider_states) == 1
+    await primary.leaf()
+    primary.now_ns += 7 * 24 * 3600 * 10**9
+    await primary.ca.prune()
+    await primary.rotate()
+    assert len(primary.root_ids) == 2
 
 
 @pytest.mark.parametrize(
@@ -54,12 +53,9 @@ def test_a_rotation_is_refused_until_an_old_root_is_removed() -> None:
         ({"İ" * 200_000: 1}, "characters are too many"),
     ],
 )
-def test_costly_settings_of_the_ca_are_refused(settings: dict[str, Any], text: str) -> None:
-    async def test() -> None:
-        with pytest.raises(CaError, match=text):
-            await (await made_primary()).rotate(**settings)
-
-    run(test())
+async def test_costly_settings_of_the_ca_are_refused(settings: dict[str, Any], text: str) -> None:
+    with pytest.raises(CaError, match=text):
+        await (await made_primary()).rotate(**settings)
 
 
 def test_a_huge_key_is_refused_before_anything_is_signed_with_it() -> None:
@@ -78,28 +74,28 @@ def test_the_checks_of_a_gateway_are_compared_by_their_status() -> None:
     assert not state.compared_with(f.FederationState("dc1", failing))
 
 
-def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() -> None:
+async def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() -> None:
     gateways = [c.CheckServiceNode(checks=[c.HealthCheck(output="x" * 1_000_000)] * 8)] * 512
     no_server: Any = None
     publishing = anti_entropy.FederationStateAntiEntropy(no_server, int)
     with pytest.raises(DomainError, match="remove checks from their nodes"):
-        asyncio.run(publishing._publish(gateways))
+        await publishing._publish(gateways)
 
 
 @pytest.mark.parametrize("kind", [ReplicatedPolicies, ReplicatedTokens])
-def test_a_secondary_requests_many_changed_rows_in_parts(kind: Any) -> None:
+async def test_a_secondary_requests_many_changed_rows_in_parts(kind: Any) -> None:
     answers = {
         methods.ACL_POLICY_BATCH_READ: r.ACLPolicyBatchResponse(policies=[t.ACLPolicy()]),
         methods.ACL_TOKEN_BATCH_READ: r.ACLTokenBatchResponse(tokens=[t.ACLToken()]),
     }
     server: Any = Secondary(answers=answers)
     ids = list(map(str, range(10_000)))
-    assert len(asyncio.run(kind(server).whole(ids, (), "token"))) == 3
+    assert len(await kind(server).whole(ids, (), "token")) == 3
     parts = [getattr(asked, "policy_ids", None) or asked.accessor_ids for _, asked in server.asked]
     assert [each for part in parts for each in part] == ids
 
 
-def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
+async def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leader, "ROUND_S", 0.001)
@@ -110,19 +106,16 @@ def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
         sizes.append(len(encode(request)))
         return await apply(type_, request)
 
-    async def test() -> None:
-        for _ in range(10):
-            acl = ACL(id=str(uuid.uuid4()), type=t.TYPE_CLIENT, rules="#" * 100_000)
-            await apply(MessageType.ACL, r.ACLRequest(op="set", acl=acl))
-        acls.server.apply = measured
-        upgrading = asyncio.ensure_future(
-            leader.leader_routines(acls.system, is_primary=True)["acl-upgrade"]()
-        )
-        while acls.system.rows.tokens_to_upgrade(1).value:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
-        upgrading.cancel()
-
-    run(test())
+    for _ in range(10):
+        acl = ACL(id=str(uuid.uuid4()), type=t.TYPE_CLIENT, rules="#" * 100_000)
+        await apply(MessageType.ACL, r.ACLRequest(op="set", acl=acl))
+    acls.server.apply = measured
+    upgrading = asyncio.ensure_future(
+        leader.leader_routines(acls.system, is_primary=True)["acl-upgrade"]()
+    )
+    while acls.system.rows.tokens_to_upgrade(1).value:  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    upgrading.cancel()
     assert max(sizes) < 200_000
 
 

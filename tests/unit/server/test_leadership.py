@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -30,26 +31,23 @@ def _quick_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "LEAVE_PROPAGATE_S", 0.2)
 
 
-def _in_three(
-    tmp_path: Path, test: Callable[[Server, list[Server]], Awaitable[None]], hold_s: float = 30.0
-) -> None:
+@asynccontextmanager
+async def _three_servers(
+    tmp_path: Path, hold_s: float = 30.0
+) -> AsyncIterator[tuple[Server, list[Server]]]:
     """Run `test(leader, the others)`. Elections are as slow as `ELECTION_S`, except the first."""
-
-    async def main() -> None:
-        slow = Config(ELECTION_S, ELECTION_S, ELECTION_S)
-        servers = []
-        for name in ("s1", "s2", "s3"):
-            config = server_config(
-                name, tmp_path / name, bootstrap_expect=3, raft=slow, rpc_hold_s=hold_s
-            )
-            servers.append(Server(config, Metrics()))
-        async with asyncio.timeout(60), running(*servers):
-            await until(lambda: any(s.ready_for_consistent_reads for s in servers), 45.0)
-            servers.sort(key=lambda server: not server.is_leader)
-            await until(lambda: all(s.raft.leader for s in servers))
-            await test(servers[0], servers[1:])
-
-    asyncio.run(main())
+    slow = Config(ELECTION_S, ELECTION_S, ELECTION_S)
+    servers = []
+    for name in ("s1", "s2", "s3"):
+        config = server_config(
+            name, tmp_path / name, bootstrap_expect=3, raft=slow, rpc_hold_s=hold_s
+        )
+        servers.append(Server(config, Metrics()))
+    async with asyncio.timeout(60), running(*servers):
+        await until(lambda: any(s.ready_for_consistent_reads for s in servers), 45.0)
+        servers.sort(key=lambda server: not server.is_leader)
+        await until(lambda: all(s.raft.leader for s in servers))
+        yield servers[0], servers[1:]
 
 
 def _put(key: str) -> kv.KVSRequest:
@@ -72,8 +70,8 @@ async def _writing(server: Server, stop: asyncio.Event) -> float:
 
 
 @pytest.mark.parametrize("how", ["leave", "aclose"])
-def test_a_leader_that_ends_hands_over_first(tmp_path: Path, how: str) -> None:
-    async def test(leader: Server, others: list[Server]) -> None:
+async def test_a_leader_that_ends_hands_over_first(tmp_path: Path, how: str) -> None:
+    async with _three_servers(tmp_path) as (leader, others):
         stop = asyncio.Event()
         writer = asyncio.create_task(_writing(others[0], stop))
         await asyncio.sleep(0.05)
@@ -86,13 +84,10 @@ def test_a_leader_that_ends_hands_over_first(tmp_path: Path, how: str) -> None:
             new = next(server for server in others if server.is_leader)
             assert me not in {s.id for s in new.raft.configuration()[0].servers}
 
-    _in_three(tmp_path, test)
 
-
-def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> None:
+async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> None:
     """What is asked of the old leader meanwhile is passed on to the new one."""
-
-    async def test(leader: Server, others: list[Server]) -> None:
+    async with _three_servers(tmp_path) as (leader, others):
         lost: list[bool] = []
         leader_routines = leader.leadership.leader_routines
         assert leader_routines is not None
@@ -117,15 +112,13 @@ def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> None:
         assert not leader.ready_for_consistent_reads, "duties of a past term made it ready"
         await until(lambda: any(server.is_leader for server in others))
 
-    _in_three(tmp_path, test)
 
-
-def test_who_cannot_establish_leadership_gives_it_to_others(
+async def test_who_cannot_establish_leadership_gives_it_to_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_module, "RETRY_S", 0.01)
+    async with _three_servers(tmp_path) as (leader, others):
 
-    async def test(leader: Server, others: list[Server]) -> None:
         async def refuse() -> None:
             raise RaftError("no")
 
@@ -136,16 +129,11 @@ def test_who_cannot_establish_leadership_gives_it_to_others(
         await until(lambda: any(s.is_leader and s.ready_for_consistent_reads for s in able))
         assert not others[0].is_leader
 
-    _in_three(tmp_path, test)
 
-
-def test_without_others_nothing_is_handed_over(tmp_path: Path) -> None:
-    async def main() -> None:
-        config = server_config("s1", tmp_path, bootstrap=True)
-        server = Server(replace(config, leave_drain_s=0.0), Metrics())
-        async with asyncio.timeout(20), running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            await server.leave()
-            assert server.is_leader
-
-    asyncio.run(main())
+async def test_without_others_nothing_is_handed_over(tmp_path: Path) -> None:
+    config = server_config("s1", tmp_path, bootstrap=True)
+    server = Server(replace(config, leave_drain_s=0.0), Metrics())
+    async with asyncio.timeout(20), running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        await server.leave()
+        assert server.is_leader

@@ -31,30 +31,24 @@ def _alive(name: str) -> int:
     return sum(type(value).__name__ == name for value in gc.get_objects())
 
 
-def test_an_ended_http_connection_leaves_no_cycle() -> None:
-    async def scenario() -> None:
-        server, before = HttpServer(lambda _: Response(200, b"")), _alive("Incoming")
-        reader, writer = await asyncio.open_connection(*await server.listen_tcp("127.0.0.1", 0))
-        writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
-        await reader.read()
-        writer.close()
-        await until(lambda: not server.connections)
-        await server.aclose()
-        assert _alive("Incoming") == before
-
-    asyncio.run(scenario())
+async def test_an_ended_http_connection_leaves_no_cycle() -> None:
+    server, before = HttpServer(lambda _: Response(200, b"")), _alive("Incoming")
+    reader, writer = await asyncio.open_connection(*await server.listen_tcp("127.0.0.1", 0))
+    writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+    await reader.read()
+    writer.close()
+    await until(lambda: not server.connections)
+    await server.aclose()
+    assert _alive("Incoming") == before
 
 
-def test_an_ended_yamux_stream_leaves_no_cycle() -> None:
-    async def scenario() -> None:
-        ours, theirs = memory_pair()
-        sessions = YamuxSession(ours, client=True), YamuxSession(theirs, client=False)
-        stream = await sessions[0].open_stream()
-        await stream.aclose()
-        freed = weakref.ref(stream)
-        del stream
-        assert freed() is None
-        for session in sessions:
-            session.abort()
-
-    asyncio.run(scenario())
+async def test_an_ended_yamux_stream_leaves_no_cycle() -> None:
+    ours, theirs = memory_pair()
+    sessions = YamuxSession(ours, client=True), YamuxSession(theirs, client=False)
+    stream = await sessions[0].open_stream()
+    await stream.aclose()
+    freed = weakref.ref(stream)
+    del stream
+    assert freed() is None
+    for session in sessions:
+        session.abort()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -24,6 +23,7 @@ from proconsul.domain.mesh.config_entries.upstream_config import (
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import may, registration
 from tests.support.http_in_memory import HttpInMemory
 
@@ -41,7 +41,7 @@ def server() -> Any:
 
 
 def call(server: Any, rules: str, method: Method[Any, Any], request: Any) -> Any:
-    return asyncio.run(server.table[method].handler(request, Call(may(rules), None)))
+    return run_blocking(server.table[method].handler(request, Call(may(rules), None)))
 
 
 def write(server: Any, rules: str, entry: Any) -> None:

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+import pytest
+
 from proconsul.domain.catalog.types import (
     CheckServiceNode,
     IndexedCheckServiceNodes,
@@ -14,10 +16,9 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.server.grpc.sources import remote_events
 from proconsul.server.streaming.topics import Subject, Topic
-from proconsul.testing import virtual_time
 
 
-def follow(*responses: tuple[int, str]) -> tuple[list[tuple[int, str, str]], list[Any]]:
+async def follow(*responses: tuple[int, str]) -> tuple[list[tuple[int, str, str]], list[Any]]:
     """Returns (index, upserts, deletes) of a minute's events, and the requests. Each letter is a node."""
     events, requests = [], list[Any]()
 
@@ -27,30 +28,30 @@ def follow(*responses: tuple[int, str]) -> tuple[list[tuple[int, str, str]], lis
         rows = [CheckServiceNode(Node(node=node), NodeService(id="web")) for node in nodes]
         return IndexedCheckServiceNodes(index=index, nodes=rows)
 
-    async def main() -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(60):
-                async for event in remote_events(call, Subject(Topic.HEALTH, "web"), "t", "dc2"):
-                    upserts = "".join(row.node.node for row in event.upserts)
-                    deletes = "".join(row.node.node for row in event.deletes)
-                    events.append((event.index, upserts, deletes))
-
-    virtual_time.run(main())
+    with suppress(TimeoutError):
+        async with asyncio.timeout(60):
+            async for event in remote_events(call, Subject(Topic.HEALTH, "web"), "t", "dc2"):
+                upserts = "".join(row.node.node for row in event.upserts)
+                deletes = "".join(row.node.node for row in event.deletes)
+                events.append((event.index, upserts, deletes))
     return events, requests
 
 
-def test_results_become_deltas() -> None:
-    events, requests = follow((5, "ab"), (7, "bc"), (7, "c"))
+@pytest.mark.virtual_time
+async def test_results_become_deltas() -> None:
+    events, requests = await follow((5, "ab"), (7, "bc"), (7, "c"))
     assert events == [(5, "ab", ""), (7, "c", "a"), (7, "", "b")]
     assert [request.min_query_index for request in requests[:3]] == [0, 5, 7]
     assert {(request.token, request.datacenter) for request in requests} == {("t", "dc2")}
 
 
-def test_a_lower_index_counts_only_if_the_leader_confirms_it() -> None:
-    events, requests = follow((5, "ab"), (2, ""), (5, "ab"), (3, "a"))
+@pytest.mark.virtual_time
+async def test_a_lower_index_counts_only_if_the_leader_confirms_it() -> None:
+    events, requests = await follow((5, "ab"), (2, ""), (5, "ab"), (3, "a"))
     assert events == [(5, "ab", ""), (3, "", "b")]
     assert not requests[2].allow_stale
 
 
-def test_a_server_that_does_not_block_is_asked_rarely() -> None:
-    assert len(follow((0, ""))[1]) < 16
+@pytest.mark.virtual_time
+async def test_a_server_that_does_not_block_is_asked_rarely() -> None:
+    assert len((await follow((0, "")))[1]) < 16

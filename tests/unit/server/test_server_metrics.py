@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from proconsul.app import server as module
@@ -15,7 +13,7 @@ from proconsul.testing.waiting import until
 from tests.support.server_support import client, running, server_config
 
 
-def test_a_server_reports_its_size_and_its_load(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_server_reports_its_size_and_its_load(monkeypatch: pytest.MonkeyPatch) -> None:
     """Consul #10340, #11090, #11222, #12865."""
     monkeypatch.setattr(module, "MEASURE_S", 0.02)
     expected = (
@@ -28,25 +26,17 @@ def test_a_server_reports_its_size_and_its_load(monkeypatch: pytest.MonkeyPatch)
         "consul_raft_thread_main_saturation_count",
         "consul_raft_thread_fsm_saturation_count",
     )
-
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server, client("c1")):
-            write = KVSRequest(datacenter="dc1", op="set", dir_ent=DirEntry(key="a"))
-            await server.call(methods.KVS_APPLY, write)
-            await until(lambda: all(line in server.metrics.prometheus() for line in expected))
-
-    asyncio.run(run())
+    server = Server(server_config("s1"), Metrics())
+    async with running(server, client("c1")):
+        write = KVSRequest(datacenter="dc1", op="set", dir_ent=DirEntry(key="a"))
+        await server.call(methods.KVS_APPLY, write)
+        await until(lambda: all(line in server.metrics.prometheus() for line in expected))
 
 
-def test_a_former_leader_reports_no_stale_health() -> None:
+async def test_a_former_leader_reports_no_stale_health() -> None:
     """Consul #11231, #11399."""
-
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: "consul_autopilot_healthy" in server.metrics.prometheus())
-            server._leadership_changed(False)
-            assert "consul_autopilot" not in server.metrics.prometheus()
-
-    asyncio.run(run())
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: "consul_autopilot_healthy" in server.metrics.prometheus())
+        server._leadership_changed(False)
+        assert "consul_autopilot" not in server.metrics.prometheus()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import io
 from collections.abc import Mapping
 from typing import Any
@@ -130,13 +129,13 @@ def test_the_wan_is_for_servers() -> None:
     assert wan_merge([client]) == "Member 'c' is not a server"
 
 
-def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
     from proconsul.server import fsm as module
 
     frozen: list[int] = []
     monkeypatch.setattr(module.gc, "freeze", lambda: frozen.append(1))
     state = _State()
-    asyncio.run(state.apply(MessageType.REGISTER, c.RegisterRequest(node="n", address="10.0.0.1")))
+    await state.apply(MessageType.REGISTER, c.RegisterRequest(node="n", address="10.0.0.1"))
     snapshot = b"".join(state.fsm.snapshot())
     other = RaftFsm()
     other.restore(io.BytesIO(snapshot))()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -23,34 +22,26 @@ def _of_consul(data_dir: Path, file: str = "raft.db", content: str = "log") -> P
 
 
 @pytest.mark.parametrize(("names", "file"), [("a", "raft.db"), ("abc", "wal/wal-meta.db")])
-def test_servers_that_are_all_replaced_do_not_start_empty(
+async def test_servers_that_are_all_replaced_do_not_start_empty(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: str, file: str
 ) -> None:
     monkeypatch.setattr(takeover, "LEADER_WAIT_S", 0.3)
     settings = {"bootstrap": True} if names == "a" else {"bootstrap_expect": 3}
     configs = [server_config(n, _of_consul(tmp_path / n, file), **settings) for n in names]
-
-    async def run() -> None:
-        failures: list[Exception] = []
-        servers = [Server(config, Metrics(), on_failure=failures.append) for config in configs]
-        async with running(*servers):
-            await until(lambda: len(failures) == len(names))
-            assert "Start Consul here again" in str(failures[0])
-            assert not any(server.raft.last_index for server in servers)
-
-    asyncio.run(run())
+    failures: list[Exception] = []
+    servers = [Server(config, Metrics(), on_failure=failures.append) for config in configs]
+    async with running(*servers):
+        await until(lambda: len(failures) == len(names))
+        assert "Start Consul here again" in str(failures[0])
+        assert not any(server.raft.last_index for server in servers)
 
 
-def test_the_state_comes_from_the_leader_whenever_consul_has_run(tmp_path: Path) -> None:
+async def test_the_state_comes_from_the_leader_whenever_consul_has_run(tmp_path: Path) -> None:
     config = server_config("b", _of_consul(tmp_path))
-
-    async def run() -> None:
-        leader, server = Server(server_config("a"), Metrics()), Server(config, Metrics())
-        async with running(leader, server):
-            await until(lambda: not server.raft.abstains)
-            assert server.raft.applied_index
-
-    asyncio.run(run())
+    leader, server = Server(server_config("a"), Metrics()), Server(config, Metrics())
+    async with running(leader, server):
+        await until(lambda: not server.raft.abstains)
+        assert server.raft.applied_index
     assert [path.read_text() for path in (tmp_path / "raft").iterdir()] == ["log"]
     assert not takeover.pending_digest(tmp_path)
     assert takeover.pending_digest(_of_consul(tmp_path, content="longer log"))

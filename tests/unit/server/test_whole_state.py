@@ -67,42 +67,36 @@ async def _first_answers(server: Server) -> list[tuple[int, int]]:
     return found
 
 
-def test_a_server_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        config = server_config("s1", tmp_path, bootstrap=True)
-        first = Server(config, Metrics())
-        async with running(first):
-            await until(lambda: first.ready_for_consistent_reads)
-            await _fill(first)
-            before = await _listed(first, stale=False)
-        assert before is not None
+async def test_a_server_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = server_config("s1", tmp_path, bootstrap=True)
+    first = Server(config, Metrics())
+    async with running(first):
+        await until(lambda: first.ready_for_consistent_reads)
+        await _fill(first)
+        before = await _listed(first, stale=False)
+    assert before is not None
+    _applied_slowly(monkeypatch)
+    again = Server(config, Metrics())
+    async with running(again):
+        for keys, index in await _first_answers(again):
+            assert keys == KEYS
+            assert index >= before[1]
+
+
+async def test_a_follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    patient = Config(1.0, 1.0, 1.0)  # a busy machine must not cost leadership
+    leader = Server(server_config("s1", bootstrap=True, raft=patient), Metrics())
+    config = server_config("s2", tmp_path, raft=patient)
+    follower = Server(config, Metrics())
+    async with running(leader):
+        await until(lambda: leader.ready_for_consistent_reads)
+        async with running(follower):
+            host, port = leader.lan.local().address
+            await follower.lan.join([f"{host}:{port}"])
+            await until(lambda: leader.raft.last_index == follower.raft.applied_index > 0)
+            await _fill(leader)
         _applied_slowly(monkeypatch)
         again = Server(config, Metrics())
         async with running(again):
-            for keys, index in await _first_answers(again):
-                assert keys == KEYS
-                assert index >= before[1]
-
-    asyncio.run(main())
-
-
-def test_a_follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        patient = Config(1.0, 1.0, 1.0)  # a busy machine must not cost leadership
-        leader = Server(server_config("s1", bootstrap=True, raft=patient), Metrics())
-        config = server_config("s2", tmp_path, raft=patient)
-        follower = Server(config, Metrics())
-        async with running(leader):
-            await until(lambda: leader.ready_for_consistent_reads)
-            async with running(follower):
-                host, port = leader.lan.local().address
-                await follower.lan.join([f"{host}:{port}"])
-                await until(lambda: leader.raft.last_index == follower.raft.applied_index > 0)
-                await _fill(leader)
-            _applied_slowly(monkeypatch)
-            again = Server(config, Metrics())
-            async with running(again):
-                await again.lan.join([f"{host}:{port}"])
-                assert {keys for keys, _ in await _first_answers(again)} == {KEYS}
-
-    asyncio.run(main())
+            await again.lan.join([f"{host}:{port}"])
+            assert {keys for keys, _ in await _first_answers(again)} == {KEYS}

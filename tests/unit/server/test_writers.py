@@ -44,66 +44,57 @@ def of_key(verb: str) -> txn.TxnRequest:
         (methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="n"), WRITES_MAX),
     ],
 )
-def test_a_write_waits_for_only_a_few_of_another_client(
+async def test_a_write_waits_for_only_a_few_of_another_client(
     method: Method, request_: Any, limit: int
 ) -> None:
-    async def main() -> None:
-        server, order = Server(server_config("s1", bootstrap=True), Metrics()), list[str]()
+    server, order = Server(server_config("s1", bootstrap=True), Metrics()), list[str]()
 
-        async def write(name: str) -> None:
-            client.set(name)
-            await server.call(method, request_)
-            order.append(name)
+    async def write(name: str) -> None:
+        client.set(name)
+        await server.call(method, request_)
+        order.append(name)
 
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            await asyncio.gather(*(write(name) for name in ["greedy"] * 400 + ["honest"]))
-        assert order.index("honest") <= 2 * limit
-        assert len(order) == 401
-
-    asyncio.run(main())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        await asyncio.gather(*(write(name) for name in ["greedy"] * 400 + ["honest"]))
+    assert order.index("honest") <= 2 * limit
+    assert len(order) == 401
 
 
-def test_a_write_that_is_cancelled_in_the_log_is_awaited_by_the_next_one() -> None:
-    async def main() -> None:
-        server = Server(server_config("s1", bootstrap=True), Metrics())
-        request = c.DeregisterRequest(node="n")
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            client.set("greedy")
-            write = asyncio.ensure_future(server.context.apply(MessageType.DEREGISTER, request))
-            await asyncio.sleep(0)
-            write.cancel()
-            await asyncio.wait([write])
-            assert server.context._in_flight.is_in_doubt(("client", "greedy"))
-            await server.call(methods.CATALOG_DEREGISTER, request)
-            assert not server.context._in_flight.is_in_doubt(("client", "greedy"))
-
-    asyncio.run(main())
-
-
-def test_a_client_that_abandons_a_write_waits_until_it_is_applied() -> None:
-    async def main() -> None:
-        applied = asyncio.Event()
-
-        async def barrier() -> None:
-            await applied.wait()
-            applied.clear()
-
-        async def write(name: str, _call: Call) -> str:
-            return name
-
-        writers = Writers(WritesInFlight(barrier))
-        handler = writers.with_limit(write)
+async def test_a_write_that_is_cancelled_in_the_log_is_awaited_by_the_next_one() -> None:
+    server = Server(server_config("s1", bootstrap=True), Metrics())
+    request = c.DeregisterRequest(node="n")
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
         client.set("greedy")
-        writers.abandoned()
-        greedy = asyncio.ensure_future(handler("greedy", CALL))
-        client.set("honest")
-        assert await asyncio.ensure_future(handler("honest", CALL)) == "honest"
-        assert not greedy.done()
-        client.set("greedy")
-        writers.abandoned()  # a later one must not prolong the wait
-        applied.set()
-        assert await greedy == "greedy"
+        write = asyncio.ensure_future(server.context.apply(MessageType.DEREGISTER, request))
+        await asyncio.sleep(0)
+        write.cancel()
+        await asyncio.wait([write])
+        assert server.context._in_flight.is_in_doubt(("client", "greedy"))
+        await server.call(methods.CATALOG_DEREGISTER, request)
+        assert not server.context._in_flight.is_in_doubt(("client", "greedy"))
 
-    asyncio.run(main())
+
+async def test_a_client_that_abandons_a_write_waits_until_it_is_applied() -> None:
+    applied = asyncio.Event()
+
+    async def barrier() -> None:
+        await applied.wait()
+        applied.clear()
+
+    async def write(name: str, _call: Call) -> str:
+        return name
+
+    writers = Writers(WritesInFlight(barrier))
+    handler = writers.with_limit(write)
+    client.set("greedy")
+    writers.abandoned()
+    greedy = asyncio.ensure_future(handler("greedy", CALL))
+    client.set("honest")
+    assert await asyncio.ensure_future(handler("honest", CALL)) == "honest"
+    assert not greedy.done()
+    client.set("greedy")
+    writers.abandoned()  # a later one must not prolong the wait
+    applied.set()
+    assert await greedy == "greedy"

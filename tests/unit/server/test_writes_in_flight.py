@@ -22,7 +22,6 @@ from proconsul.rpc import methods
 from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from tests.support.server_support import running, server_config
 
 ROW = frozenset({("node", "n")})
@@ -47,78 +46,63 @@ async def _abandon(writes: WritesInFlight, rows: frozenset[Hashable]) -> None:
         await writes.track(rows, write())
 
 
-def test_authorization_waits_only_for_writes_to_the_same_rows() -> None:
-    async def main() -> None:
-        writes = WritesInFlight(Log().barrier)
+async def test_authorization_waits_only_for_writes_to_the_same_rows() -> None:
+    writes = WritesInFlight(Log().barrier)
 
-        async def write() -> asyncio.Task[None]:
-            await asyncio.wait_for(writes.settled(frozenset({("node", "other")})), 5)
-            authorizing = asyncio.create_task(writes.settled(ROW))
-            for _ in range(10):
-                await asyncio.sleep(0)
-            assert not authorizing.done()
-            return authorizing
-
-        await asyncio.wait_for(await writes.track(ROW, write()), 5)
-
-    asyncio.run(main())
-
-
-def test_an_endless_series_of_writes_makes_nobody_wait_for_ever() -> None:
-    async def main() -> None:
-        writes, clock = WritesInFlight(Log().barrier), asyncio.get_running_loop().time
-        began = clock()
-        series = asyncio.gather(*(writes.track(ROW, asyncio.sleep(n)) for n in range(100)))
-        await asyncio.sleep(0)
-        with pytest.raises(TimeoutError, match="another write"):
-            await writes.settled(ROW)
-        assert clock() - began == pytest.approx(WAIT_S, abs=1)
-        await series
-
-    virtual_time.run(main())
-
-
-def test_a_write_that_nobody_waited_for_is_waited_for_by_a_barrier() -> None:
-    async def main() -> None:
-        log = Log()
-        writes = WritesInFlight(log.barrier)
-        await writes.settled(ROW)
-        assert log.barriers == 1  # former leaders' writes
-        await _abandon(writes, ROW)
-        await writes.settled(ROW)
-        await writes.settled(ROW)
-        assert log.barriers == 2
-
-    asyncio.run(main())
-
-
-def test_writes_to_other_rows_that_nobody_waited_for_hold_up_nobody() -> None:
-    """Each barrier was once followed by another one for as long as other callers gave up."""
-
-    async def main() -> None:
-        others = iter(range(10**6))
-
-        async def barrier() -> None:
-            await _abandon(writes, frozenset({next(others)}))
+    async def write() -> asyncio.Task[None]:
+        await asyncio.wait_for(writes.settled(frozenset({("node", "other")})), 5)
+        authorizing = asyncio.create_task(writes.settled(ROW))
+        for _ in range(10):
             await asyncio.sleep(0)
+        assert not authorizing.done()
+        return authorizing
 
-        writes = WritesInFlight(barrier)
-        await asyncio.wait_for(writes.settled(ROW), 5)
-
-    asyncio.run(main())
+    await asyncio.wait_for(await writes.track(ROW, write()), 5)
 
 
-def test_of_very_many_writes_that_nobody_waited_for_no_rows_are_remembered() -> None:
-    async def main() -> None:
-        log = Log()
-        writes = WritesInFlight(log.barrier)
+@pytest.mark.virtual_time
+async def test_an_endless_series_of_writes_makes_nobody_wait_for_ever() -> None:
+    writes, clock = WritesInFlight(Log().barrier), asyncio.get_running_loop().time
+    began = clock()
+    series = asyncio.gather(*(writes.track(ROW, asyncio.sleep(n)) for n in range(100)))
+    await asyncio.sleep(0)
+    with pytest.raises(TimeoutError, match="another write"):
         await writes.settled(ROW)
-        for number in range(DOUBTED_ROWS_MAX + 1):
-            await _abandon(writes, frozenset({number}))
-        await writes.settled(ROW)
-        assert log.barriers == 2
+    assert clock() - began == pytest.approx(WAIT_S, abs=1)
+    await series
 
-    asyncio.run(main())
+
+async def test_a_write_that_nobody_waited_for_is_waited_for_by_a_barrier() -> None:
+    log = Log()
+    writes = WritesInFlight(log.barrier)
+    await writes.settled(ROW)
+    assert log.barriers == 1  # former leaders' writes
+    await _abandon(writes, ROW)
+    await writes.settled(ROW)
+    await writes.settled(ROW)
+    assert log.barriers == 2
+
+
+async def test_writes_to_other_rows_that_nobody_waited_for_hold_up_nobody() -> None:
+    """Each barrier was once followed by another one for as long as other callers gave up."""
+    others = iter(range(10**6))
+
+    async def barrier() -> None:
+        await _abandon(writes, frozenset({next(others)}))
+        await asyncio.sleep(0)
+
+    writes = WritesInFlight(barrier)
+    await asyncio.wait_for(writes.settled(ROW), 5)
+
+
+async def test_of_very_many_writes_that_nobody_waited_for_no_rows_are_remembered() -> None:
+    log = Log()
+    writes = WritesInFlight(log.barrier)
+    await writes.settled(ROW)
+    for number in range(DOUBTED_ROWS_MAX + 1):
+        await _abandon(writes, frozenset({number}))
+    await writes.settled(ROW)
+    assert log.barriers == 2
 
 
 NODE_ID = "11111111-1111-1111-1111-111111111111"
@@ -175,37 +159,33 @@ async def _settled_server(server: Any) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_no_write_comes_between_the_authorization_of_another_and_its_change() -> None:
+async def test_no_write_comes_between_the_authorization_of_another_and_its_change() -> None:
     """`db` registers an instance; `web` claims its ID before that is applied."""
-
-    async def main() -> None:
-        settings = AclSettings(enabled=True, default_policy="deny")
-        server = Server(server_config("s1", bootstrap=True, acl=settings), Metrics())
-        async with running(server):
-            await _settled_server(server)
-            rules = 'service "web" { policy = "write" }'
-            policy = ACLPolicy(id="5a000000-0000-0000-0000-000000000001", name="p", rules=rules)
-            token = ACLToken(accessor_id="a", secret_id="web", policies=[ACLLink(policy.id)])
-            apply = server.context.apply
-            await apply(MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest([policy]))
-            await apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
-            far = c.RegisterRequest(node="far", address="10.0.0.9")
-            await apply(MessageType.REGISTER, far)
-            first = replace(far, service=c.NodeService(id="x", service="db"))
-            second = replace(
-                far,
-                skip_node_update=True,
-                service=c.NodeService(id="x", service="web"),
-                token="web",
-            )
-            results = await asyncio.gather(
-                apply(MessageType.REGISTER, first),
-                server.call(methods.CATALOG_REGISTER, second),
-                return_exceptions=True,
-            )
-            assert isinstance(results[1], PermissionDeniedError)
-            stored = server.store.catalog.instance("far", "x")
-            assert stored is not None
-            assert stored.service == "db"
-
-    asyncio.run(main())
+    settings = AclSettings(enabled=True, default_policy="deny")
+    server = Server(server_config("s1", bootstrap=True, acl=settings), Metrics())
+    async with running(server):
+        await _settled_server(server)
+        rules = 'service "web" { policy = "write" }'
+        policy = ACLPolicy(id="5a000000-0000-0000-0000-000000000001", name="p", rules=rules)
+        token = ACLToken(accessor_id="a", secret_id="web", policies=[ACLLink(policy.id)])
+        apply = server.context.apply
+        await apply(MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest([policy]))
+        await apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
+        far = c.RegisterRequest(node="far", address="10.0.0.9")
+        await apply(MessageType.REGISTER, far)
+        first = replace(far, service=c.NodeService(id="x", service="db"))
+        second = replace(
+            far,
+            skip_node_update=True,
+            service=c.NodeService(id="x", service="web"),
+            token="web",
+        )
+        results = await asyncio.gather(
+            apply(MessageType.REGISTER, first),
+            server.call(methods.CATALOG_REGISTER, second),
+            return_exceptions=True,
+        )
+        assert isinstance(results[1], PermissionDeniedError)
+        stored = server.store.catalog.instance("far", "x")
+        assert stored is not None
+        assert stored.service == "db"

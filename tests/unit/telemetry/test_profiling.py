@@ -13,7 +13,7 @@ from proconsul.telemetry import profiling
 from proconsul.wire.pprof import Stack
 
 
-def test_no_garbage_is_collected_while_frames_of_other_threads_are_read(
+async def test_no_garbage_is_collected_while_frames_of_other_threads_are_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another thread could run during a collection, and its frames would then be freed memory."""
@@ -26,6 +26,6 @@ def test_no_garbage_is_collected_while_frames_of_other_threads_are_read(
         return stack_of(frame)
 
     monkeypatch.setattr(profiling, "_stack_of", noted)
-    asyncio.run(asyncio.to_thread(profiling.cpu_samples, 60, stop))
+    await asyncio.to_thread(profiling.cpu_samples, 60, stop)
     assert set(enabled) == {False}
     assert gc.isenabled()

@@ -15,21 +15,17 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.runtime_metrics import RuntimeMetrics, resident_bytes
 
 
-def test_gauges_of_the_process_and_pauses_of_the_collector() -> None:
+async def test_gauges_of_the_process_and_pauses_of_the_collector() -> None:
     metrics = Metrics()
-
-    async def main() -> int:
-        gc.collect()
-        before = task_count()
-        task = asyncio.create_task(RuntimeMetrics(metrics).run())
-        await asyncio.sleep(0)
-        gc.collect()
-        task.cancel()
-        await asyncio.wait([task])
-        return before
-
     hooks = len(gc.callbacks)
-    tasks_before = asyncio.run(main())
+    gc.collect()
+    before = task_count()
+    task = asyncio.create_task(RuntimeMetrics(metrics).run())
+    await asyncio.sleep(0)
+    gc.collect()
+    task.cancel()
+    await asyncio.wait([task])
+    tasks_before = before
     assert len(gc.callbacks) == hooks
     summary = metrics.summary()
     gauges = {entry["Name"]: entry["Value"] for entry in summary["Gauges"]}

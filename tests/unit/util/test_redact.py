@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from unittest.mock import Mock
 
 import pytest
@@ -19,13 +18,13 @@ SECRET = "b6bfaf36-b8be-453e-b935-e5af3dd41b57"
 
 
 @pytest.mark.parametrize("secret", [SECRET, "a-configured-root-phrase"])
-def test_a_secret_sent_as_the_datacenter_is_not_logged(
+async def test_a_secret_sent_as_the_datacenter_is_not_logged(
     secret: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proconsul.rpc.routing.cross_dc.log", log := Mock())
     peers = Mock(servers=lambda _: [], knows_datacenter=lambda _: False)
     with pytest.raises(NoPathToDatacenterError):
-        asyncio.run(CrossDatacenter(peers, Metrics()).send(methods.KVS_GET, secret, None, b""))
+        await CrossDatacenter(peers, Metrics()).send(methods.KVS_GET, secret, None, b"")
     assert log.warning.call_args.args[-1] == "<hidden>"
     assert secret not in failed_request(
         Request("GET", f"/v1/kv/a?dc={secret}".encode(), ("", 0)), ""

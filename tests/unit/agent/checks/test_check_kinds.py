@@ -7,7 +7,8 @@ import json
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,12 +25,13 @@ from proconsul.domain.errors import NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
+from tests.support.blocking import run_blocking
 from tests.support.services_support import all_permissions, check_spec, tokens
 
 
 def script(code: str, **fields: Any) -> tuple[str, str]:
     spec = check_spec("s", script_args=[sys.executable, "-c", code], interval_s=1, **fields)
-    return asyncio.run(Probes().probe(spec))
+    return run_blocking(Probes().probe(spec))
 
 
 def test_exit_status_is_health_and_both_outputs_are_kept() -> None:
@@ -69,12 +71,12 @@ def _runs(pid: int) -> bool:
         return False
 
 
-def test_programs_that_do_not_exist_are_named() -> None:
+async def test_programs_that_do_not_exist_are_named() -> None:
     missing = 'exec: "no-such-program": executable file not found in \\$PATH'
     with pytest.raises(ProbeError, match=missing):
-        asyncio.run(run_script(["no-such-program"], 1, 10))
+        await run_script(["no-such-program"], 1, 10)
     with pytest.raises(ProbeError, match="fork/exec /no/such: no such file or directory"):
-        asyncio.run(run_script(["/no/such"], 1, 10))
+        await run_script(["/no/such"], 1, 10)
 
 
 # --- Docker
@@ -104,7 +106,7 @@ CREATE, START, INSPECT = "POST /containers/a%2Fb/exec", "POST /exec/e1/start", "
 GOOD = {CREATE: (201, {"Id": "e1"}), START: (200, b"hello"), INSPECT: (200, {"ExitCode": 1})}
 
 
-def in_container(answers: dict[str, tuple[int, Any]]) -> tuple[Any, Engine]:
+async def in_container(answers: dict[str, tuple[int, Any]]) -> tuple[Any, Engine]:
     engine = Engine(answers)
     socket = f"/tmp/proconsul-docker-{os.getpid()}.sock"  # a path that is short enough
 
@@ -113,13 +115,13 @@ def in_container(answers: dict[str, tuple[int, Any]]) -> tuple[Any, Engine]:
             return await run_in_container(DockerHost(socket), "a/b", ["true", "x"], 3)
 
     try:
-        return asyncio.run(run()), engine
+        return await run(), engine
     finally:
         Path(socket).unlink(missing_ok=True)
 
 
-def test_commands_run_in_containers() -> None:
-    result, engine = in_container(GOOD)
+async def test_commands_run_in_containers() -> None:
+    result, engine = await in_container(GOOD)
     assert result == (1, "Captured 3 of 5 bytes\n...\nllo")
     assert engine.asked[0][1]["Cmd"] == ["true", "x"]
     assert engine.asked[1:] == [(START, {"Detach": False, "Tty": True}), (INSPECT, None)]
@@ -137,12 +139,12 @@ def test_commands_run_in_containers() -> None:
         (INSPECT, (200, {"ExitCode": "x"}), "inspect exec response for container a/b cannot"),
     ],
 )
-def test_failures_of_the_engine(at: str, answer: tuple[int, Any], text: str) -> None:
+async def test_failures_of_the_engine(at: str, answer: tuple[int, Any], text: str) -> None:
     with pytest.raises(ProbeError, match=text):
-        in_container({**GOOD, at: answer})
+        await in_container({**GOOD, at: answer})
 
 
-def test_hosts_of_the_engine() -> None:
+async def test_hosts_of_the_engine() -> None:
     assert parse_host("unix:///run/d.sock") == DockerHost("/run/d.sock")
     assert parse_host("tcp://h:1/base/") == DockerHost("", "h", 1, "/base")
     with pytest.raises(ProbeError, match="unable to parse docker host `nonsense`"):
@@ -150,13 +152,13 @@ def test_hosts_of_the_engine() -> None:
     spec = check_spec("d", script_args=["x"], docker_container_id="c")
     os.environ["DOCKER_HOST"] = "unix:///nowhere/d.sock"
     try:
-        status, output = asyncio.run(Probes().probe(spec))
+        status, output = await Probes().probe(spec)
     finally:
         del os.environ["DOCKER_HOST"]
     assert (status, "create exec failed for container c" in output) == (c.CRITICAL, True)
 
 
-def test_an_engine_that_hangs_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_engine_that_hangs_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """Or the check would stay passing for as long."""
     socket = f"/tmp/proconsul-docker-hangs-{os.getpid()}.sock"
     monkeypatch.setenv("DOCKER_HOST", f"unix://{socket}")
@@ -176,7 +178,7 @@ def test_an_engine_that_hangs_is_not_waited_for(monkeypatch: pytest.MonkeyPatch)
             return found
 
     try:
-        assert asyncio.run(probe()) == (c.CRITICAL, "Timed out (2.5s) running check")
+        assert await probe() == (c.CRITICAL, "Timed out (2.5s) running check")
     finally:
         Path(socket).unlink(missing_ok=True)
 
@@ -230,11 +232,11 @@ class Catalog:
         return answer
 
 
-def follow(
+@asynccontextmanager
+async def following(
     spec: CheckSpec,
-    act: Callable[[LocalState, Callable[[str], Awaitable[None]]], Awaitable[None]],
     catalog: Catalog | None = None,
-) -> None:
+) -> AsyncIterator[tuple[LocalState, Callable[[str], Awaitable[None]]]]:
     results: list[tuple[str, str, str]] = []
     state = LocalState("n", 0)
 
@@ -243,20 +245,17 @@ def follow(
             while not results or text not in results[-1][2]:  # noqa: ASYNC110
                 await asyncio.sleep(0.002)
 
-    async def main() -> None:
-        aliases = AliasChecks(
-            "dc1", state, catalog or Catalog(), tokens(default="user"),
-            lambda *result: results.append(result), all_permissions,
-        )  # fmt: skip
-        async with TaskScope("test") as scope:
-            _ = scope.spawn("alias", aliases.follow(spec))
-            await act(state, shown)
-
-    asyncio.run(main())
+    aliases = AliasChecks(
+        "dc1", state, catalog or Catalog(), tokens(default="user"),
+        lambda *result: results.append(result), all_permissions,
+    )  # fmt: skip
+    async with TaskScope("test") as scope:
+        _ = scope.spawn("alias", aliases.follow(spec))
+        yield state, shown
 
 
-def test_aliases_of_this_node_follow_immediately() -> None:
-    async def act(state: LocalState, shown: Callable[[str], Awaitable[None]]) -> None:
+async def test_aliases_of_this_node_follow_immediately() -> None:
+    async with following(check_spec("a", alias_service="web")) as (state, shown):
         await shown("Service web could not be found on node ")
         state.add_service(c.NodeService(id="web", service="web"))
         await shown("No checks found.")
@@ -266,13 +265,10 @@ def test_aliases_of_this_node_follow_immediately() -> None:
         state.update_check("w", c.PASSING, "", 0)
         await shown("All checks passing.")
 
-    follow(check_spec("a", alias_service="web"), act)
 
-
-def test_an_alias_of_its_own_node_recovers() -> None:
+async def test_an_alias_of_its_own_node_recovers() -> None:
     """It is a check of the node itself, and was critical before there was anything else."""
-
-    async def act(state: LocalState, shown: Callable[[str], Awaitable[None]]) -> None:
+    async with following(check_spec("a", alias_service="web")) as (state, shown):
         state.add_service(c.NodeService(id="web", service="web"))
         await shown("No checks found.")
         own = c.HealthCheck(check_id="a", name="A", service_id="web", status=c.CRITICAL)
@@ -283,34 +279,28 @@ def test_an_alias_of_its_own_node_recovers() -> None:
         state.update_check("d", c.PASSING, "", 0)
         await shown("All checks passing.")
 
-    follow(check_spec("a", alias_service="web"), act)
 
-
-def test_aliases_of_other_nodes_ask_the_catalog() -> None:
+async def test_aliases_of_other_nodes_ask_the_catalog() -> None:
     catalog = Catalog()
     catalog.answers = [
         c.IndexedHealthChecks(index=7, health_checks=[check(c.WARNING, "web")]),
         c.IndexedHealthChecks(index=9, health_checks=[]),
     ]
-
-    async def act(_state: LocalState, shown: Callable[[str], Awaitable[None]]) -> None:
+    async with following(
+        check_spec("a", alias_node="n", alias_service="web", token="own"), catalog
+    ) as (_, shown):
         await shown("Service web could not be found on node n")
         assert [a.min_query_index for a in catalog.asked] == [0, 7, 0, 9]
         assert {a.token for a in catalog.asked} == {"own"}
 
-    follow(check_spec("a", alias_node="n", alias_service="web", token="own"), act, catalog)
 
-
-def test_aliases_say_why_nobody_could_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_aliases_say_why_nobody_could_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asyncio, "sleep", _no_sleep(asyncio.sleep))
     catalog = Catalog()
     catalog.answers = [NoServersError(), NoServersError()]
-
-    async def act(_state: LocalState, shown: Callable[[str], Awaitable[None]]) -> None:
+    async with following(check_spec("a", alias_node="n"), catalog) as (_, shown):
         await shown("Failure checking aliased node or service: No known Consul servers")
         assert {a.token for a in catalog.asked} == {"user"}
-
-    follow(check_spec("a", alias_node="n"), act, catalog)
 
 
 def _no_sleep(sleep: Callable[[float], Awaitable[None]]) -> Callable[[float], Awaitable[None]]:

@@ -23,21 +23,19 @@ async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     writer.close()
 
 
-def probe(site: CertificateFiles, tls: AgentTls | None, *, skip: bool = False) -> tuple[str, str]:
+async def probe(
+    site: CertificateFiles, tls: AgentTls | None, *, skip: bool = False
+) -> tuple[str, str]:
     """One look at a site that demands a client certificate of its CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(site.certificate, site.key)
     context.load_verify_locations(site.ca)
     context.verify_mode = ssl.CERT_REQUIRED if tls else ssl.CERT_NONE
-
-    async def run() -> tuple[str, str]:
-        async with await asyncio.start_server(_answer, "127.0.0.1", 0, ssl=context) as server:
-            port = server.sockets[0].getsockname()[1]
-            url = f"https://127.0.0.1:{port}/"
-            spec = check_spec("c", http=url, interval_s=1, tls_skip_verify=skip, timeout_s=5)
-            return await Probes(tls).probe(spec)
-
-    return asyncio.run(run())
+    async with await asyncio.start_server(_answer, "127.0.0.1", 0, ssl=context) as server:
+        port = server.sockets[0].getsockname()[1]
+        url = f"https://127.0.0.1:{port}/"
+        spec = check_spec("c", http=url, interval_s=1, tls_skip_verify=skip, timeout_s=5)
+        return await Probes(tls).probe(spec)
 
 
 def agent_tls(files: CertificateFiles, server_name: str) -> AgentTls:
@@ -47,12 +45,12 @@ def agent_tls(files: CertificateFiles, server_name: str) -> AgentTls:
     return AgentTls(contexts.for_checks, server_name)
 
 
-def test_the_systems_authorities_unless_verification_is_skipped(tmp_path: Path) -> None:
+async def test_the_systems_authorities_unless_verification_is_skipped(tmp_path: Path) -> None:
     site = TestAuthority(tmp_path).issue("site", ["site"])
-    status, output = probe(site, None)
+    status, output = await probe(site, None)
     assert status == CRITICAL
     assert "certificate verify failed" in output
-    status, output = probe(site, None, skip=True)
+    status, output = await probe(site, None, skip=True)
     assert (status, output.endswith("200 OK Output: hi")) == (PASSING, True)
 
 
@@ -60,12 +58,14 @@ def test_the_systems_authorities_unless_verification_is_skipped(tmp_path: Path) 
     ("name", "skip", "status"),
     [("node1", False, PASSING), ("node2", False, CRITICAL), ("node2", True, PASSING)],
 )
-def test_the_agents_own_certificates(tmp_path: Path, name: str, skip: bool, status: str) -> None:
+async def test_the_agents_own_certificates(
+    tmp_path: Path, name: str, skip: bool, status: str
+) -> None:
     site = TestAuthority(tmp_path).issue("site", ["node1"])
-    assert probe(site, agent_tls(site, name), skip=skip)[0] == status
+    assert (await probe(site, agent_tls(site, name), skip=skip))[0] == status
 
 
-def test_the_handshake_of_a_check_is_not_computed_on_the_agents_loop(
+async def test_the_handshake_of_a_check_is_not_computed_on_the_agents_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads, shake = set[threading.Thread](), ssl.SSLObject.do_handshake
@@ -76,6 +76,8 @@ def test_the_handshake_of_a_check_is_not_computed_on_the_agents_loop(
         shake(connection)
 
     monkeypatch.setattr(ssl.SSLObject, "do_handshake", noted)
-    assert probe(TestAuthority(tmp_path).issue("site", ["site"]), None, skip=True)[0] == PASSING
+    assert (await probe(TestAuthority(tmp_path).issue("site", ["site"]), None, skip=True))[
+        0
+    ] == PASSING
     assert threads
     assert threading.current_thread() not in threads

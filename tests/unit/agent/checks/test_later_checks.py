@@ -43,26 +43,23 @@ def test_files_may_have_them() -> None:
     assert found[4].tls_server_name == "b"
 
 
-def _looked(handler: Handler) -> tuple[str, str]:
+async def _looked(handler: Handler) -> tuple[str, str]:
     """What an h2ping check says of a server."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await handler(reader, writer)
         writer.close()
 
-    async def run() -> tuple[str, str]:
-        server = await asyncio.start_server(serve, "127.0.0.1", 0)
-        port = server.sockets[0].getsockname()[1]
-        spec = check_spec("c", h2ping=f"127.0.0.1:{port}", h2ping_use_tls=False, timeout_s=5)
-        try:
-            return await Probes().probe(spec)
-        finally:
-            server.close()
-
-    return asyncio.run(run())
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    port = server.sockets[0].getsockname()[1]
+    spec = check_spec("c", h2ping=f"127.0.0.1:{port}", h2ping_use_tls=False, timeout_s=5)
+    try:
+        return await Probes().probe(spec)
+    finally:
+        server.close()
 
 
-def test_h2ping_passes_when_the_ping_comes_back() -> None:
+async def test_h2ping_passes_when_the_ping_comes_back() -> None:
     async def http2(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert await reader.readexactly(24) == b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
         assert await reader.readexactly(len(SETTINGS + PING)) == SETTINGS + PING
@@ -70,35 +67,32 @@ def test_h2ping_passes_when_the_ping_comes_back() -> None:
         assert await reader.readexactly(9) == SETTINGS[:4] + b"\1" + SETTINGS[5:]
         writer.write(PONG)
 
-    assert _looked(http2) == (PASSING, "HTTP2 ping was successful")
+    assert await _looked(http2) == (PASSING, "HTTP2 ping was successful")
 
 
-def test_h2ping_is_critical_for_a_server_of_http_1() -> None:
+async def test_h2ping_is_critical_for_a_server_of_http_1() -> None:
     async def http1(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readline()
         writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
-    status, output = _looked(http1)
+    status, output = await _looked(http1)
     assert status == CRITICAL
     assert "does not speak HTTP/2" in output
 
 
-def test_a_tcp_check_by_tls_is_critical_where_no_tls_is_spoken() -> None:
-    async def run() -> tuple[str, str]:
-        server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        try:
-            plain = await Probes().probe(check_spec("c", tcp=address))
-            secure = await Probes().probe(check_spec("c", tcp=address, tcp_use_tls=True))
-        finally:
-            server.close()
-        return plain[0], secure[0]
-
-    assert asyncio.run(run()) == (PASSING, CRITICAL)
+async def test_a_tcp_check_by_tls_is_critical_where_no_tls_is_spoken() -> None:
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    try:
+        plain = await Probes().probe(check_spec("c", tcp=address))
+        secure = await Probes().probe(check_spec("c", tcp=address, tcp_use_tls=True))
+    finally:
+        server.close()
+    assert (plain[0], secure[0]) == (PASSING, CRITICAL)
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_udp_passes_when_something_listens(answers: bool) -> None:
+async def test_udp_passes_when_something_listens(answers: bool) -> None:
     """Consul #14885."""
 
     class Echo(asyncio.DatagramProtocol):
@@ -119,16 +113,16 @@ def test_udp_passes_when_something_listens(answers: bool) -> None:
         finally:
             transport.close()
 
-    assert asyncio.run(run()) == PASSING
+    assert await run() == PASSING
 
 
-def test_udp_is_critical_when_the_port_is_closed() -> None:
+async def test_udp_is_critical_when_the_port_is_closed() -> None:
     spec = check_spec("c", udp=f"127.0.0.1:{free_port()}")
-    assert asyncio.run(Probes().probe(spec))[0] == CRITICAL
+    assert (await Probes().probe(spec))[0] == CRITICAL
 
 
-def test_os_service_is_a_warning_here() -> None:
-    assert asyncio.run(Probes().probe(check_spec("c", os_service="x")))[0] == WARNING
+async def test_os_service_is_a_warning_here() -> None:
+    assert (await Probes().probe(check_spec("c", os_service="x")))[0] == WARNING
 
 
 def test_failures_before_warning_come_before_critical() -> None:

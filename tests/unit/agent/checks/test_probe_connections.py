@@ -13,30 +13,28 @@ from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
 from proconsul.net import outbound as probe_connections
 
 
-def test_lookups_that_hang_leave_the_agents_threads_free(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lookups_that_hang_leave_the_agents_threads_free(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     free = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: free.wait(20))
-
-    async def run() -> None:
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-        try:
-            with pytest.raises(ProbeError, match="i/o timeout"):
-                await tcp_probe("slow.example", 80, 0.01)
-            await asyncio.wait_for(asyncio.to_thread(int), 10)
-        finally:
-            free.set()
-
-    asyncio.run(run())
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    try:
+        with pytest.raises(ProbeError, match="i/o timeout"):
+            await tcp_probe("slow.example", 80, 0.01)
+        await asyncio.wait_for(asyncio.to_thread(int), 10)
+    finally:
+        free.set()
 
 
-def test_the_next_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_next_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     found = [(0, 0, 0, "", (address, 0)) for address in ("127.0.0.2", "127.0.0.1")]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        asyncio.run(tcp_probe("two.example", listener.getsockname()[1], 10))
+        await tcp_probe("two.example", listener.getsockname()[1], 10)
 
 
-def test_the_systems_authorities_are_read_only_for_https_and_on_a_thread(
+async def test_the_systems_authorities_are_read_only_for_https_and_on_a_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     threads: list[threading.Thread] = []
@@ -49,6 +47,6 @@ def test_the_systems_authorities_are_read_only_for_https_and_on_a_thread(
     monkeypatch.setattr(probe_connections, "_context", probe_connections._context.__wrapped__)
     for scheme, count in (("http", 0), ("https", 1)):
         with pytest.raises(ProbeError):
-            asyncio.run(http_probe(f"{scheme}://127.0.0.1:1/"))
+            await http_probe(f"{scheme}://127.0.0.1:1/")
         assert len(threads) == count
     assert threading.main_thread() not in threads

@@ -41,14 +41,17 @@ async def _hangs(reader: asyncio.StreamReader, _writer: asyncio.StreamWriter) ->
         pass
 
 
-def _probe(
+async def _probe(
     respond: Responder, path: str = "/", **options: object
 ) -> tuple[ClientResponse, list[bytes]]:
     """One probe of a server that responds to each request with `respond(request)`."""
     requests: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        head = await reader.readuntil(b"\r\n\r\n")
+        try:
+            head = await reader.readuntil(b"\r\n\r\n")
+        except asyncio.IncompleteReadError:
+            return  # the probe refused to send its request
         size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0] or 0)
         requests.append(head + await reader.readexactly(size))
         writer.write(respond(requests[-1]))
@@ -58,11 +61,11 @@ def _probe(
         async with _serving(serve) as (host, port):
             return await http_probe(f"http://{host}:{port}{path}", **options)  # type: ignore[arg-type]
 
-    return asyncio.run(run()), requests
+    return await run(), requests
 
 
-def test_request_and_response() -> None:
-    response, (request,) = _probe(
+async def test_request_and_response() -> None:
+    response, (request,) = await _probe(
         lambda _: b"HTTP/1.1 503 Not Now\r\nContent-Length: 4\r\n\r\nbusy",
         "/a?b=1",
         method="PUT",
@@ -77,37 +80,39 @@ def test_request_and_response() -> None:
     assert not any("Health Check" in line for line in lines)
 
 
-def test_only_the_end_of_a_body_is_kept() -> None:
-    response, _ = _probe(lambda _: b"HTTP/1.0 200 OK\r\n\r\n" + b"x" * 5000 + b"end", output_max=10)
+async def test_only_the_end_of_a_body_is_kept() -> None:
+    response, _ = await _probe(
+        lambda _: b"HTTP/1.0 200 OK\r\n\r\n" + b"x" * 5000 + b"end", output_max=10
+    )
     assert response.body == b"x" * 7 + b"end"
 
 
 @pytest.mark.parametrize(("status", "second"), [(302, b"GET"), (307, b"POST")])
-def test_redirects_are_followed_as_go_does(status: int, second: bytes) -> None:
+async def test_redirects_are_followed_as_go_does(status: int, second: bytes) -> None:
     def respond(request: bytes) -> bytes:
         if b" /old " in request:
             return b"HTTP/1.1 %d Moved\r\nLocation: /new\r\nContent-Length: 0\r\n\r\n" % status
         return b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
-    found, requests = _probe(respond, "/old", method="POST", body="data")
+    found, requests = await _probe(respond, "/old", method="POST", body="data")
     assert found.status == 200
     assert requests[1].startswith(second + b" /new ")
     assert requests[1].endswith(b"data") is (second == b"POST")
 
 
-def test_another_host_does_not_get_the_headers_of_a_check() -> None:
+async def test_another_host_does_not_get_the_headers_of_a_check() -> None:
     def respond(request: bytes) -> bytes:
         if b"GET /new " in request:
             return b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
         port = request.partition(b"Host: ")[2].partition(b"\r\n")[0].rpartition(b":")[2]
         return b"HTTP/1.1 302 Found\r\nLocation: http://localhost:%s/new\r\n\r\n" % port
 
-    found, requests = _probe(respond, "/old", headers={"X-Consul-Token": ["secret"]})
+    found, requests = await _probe(respond, "/old", headers={"X-Consul-Token": ["secret"]})
     assert found.status == 200
     assert [b"secret" in request for request in requests] == [True, False]
 
 
-def test_the_password_of_a_url_is_sent_but_not_shown() -> None:
+async def test_the_password_of_a_url_is_sent_but_not_shown() -> None:
     async def guarded(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if b"Authorization: Basic dXNlcjpzZWNyZXQ=" in await reader.readuntil(b"\r\n\r\n"):
             writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -120,13 +125,13 @@ def test_the_password_of_a_url_is_sent_but_not_shown() -> None:
             )
 
     for user, expected in (("user", "passing"), ("other", "critical")):
-        status, output = asyncio.run(run(user))
+        status, output = await run(user)
         assert status == expected
         assert f"http://{user}:<hidden>@" in output
 
 
-def test_redirects_may_be_left_alone() -> None:
-    found, requests = _probe(
+async def test_redirects_may_be_left_alone() -> None:
+    found, requests = await _probe(
         lambda _: b"HTTP/1.1 302 Found\r\nLocation: /new\r\nContent-Length: 0\r\n\r\n",
         redirects_max=0,
     )
@@ -144,53 +149,47 @@ def test_redirects_may_be_left_alone() -> None:
         (b"HTTP/1.1 302 Found\r\nLocation: ftp://x/\r\nContent-Length: 0\r\n\r\n", "ftp://x/"),
     ],
 )
-def test_invalid_responses_are_errors(response: bytes, reason: str) -> None:
+async def test_invalid_responses_are_errors(response: bytes, reason: str) -> None:
     with pytest.raises(ProbeError, match=reason):
-        _probe(lambda _: response)
+        await _probe(lambda _: response)
 
 
 @pytest.mark.parametrize("filler", [b"b\r\nA: ", b" ", b"\t", b"\r\n "])
-def test_heads_that_would_take_long_to_parse_are_cut_off(filler: bytes) -> None:
+async def test_heads_that_would_take_long_to_parse_are_cut_off(filler: bytes) -> None:
     with pytest.raises(ProbeError, match="headers of the response are too large"):
-        _probe(lambda _: b"HTTP/1.1 200 OK\r\nA:" + filler * 5000 + b"\0\r\n\r\n")
+        await _probe(lambda _: b"HTTP/1.1 200 OK\r\nA:" + filler * 5000 + b"\0\r\n\r\n")
 
 
-def test_only_a_mebibyte_of_a_body_is_read_and_it_may_be_blank() -> None:
+async def test_only_a_mebibyte_of_a_body_is_read_and_it_may_be_blank() -> None:
     head = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n"
-    found, _ = _probe(lambda _: head + b" " * (2 << 20), output_max=4 << 20)
+    found, _ = await _probe(lambda _: head + b" " * (2 << 20), output_max=4 << 20)
     assert (found.status, len(head + found.body)) == (200, 1 << 20)
 
 
-def test_requests_are_normalised_as_in_go() -> None:
+async def test_requests_are_normalised_as_in_go() -> None:
     headers = {"Content-Length": ["9"], "X": [" é "], "host": ["mine"]}
-    _, (request,) = _probe(lambda _: b"HTTP/1.1 204 No\r\n\r\n", "/é %2F", headers=headers)
+    _, (request,) = await _probe(lambda _: b"HTTP/1.1 204 No\r\n\r\n", "/é %2F", headers=headers)
     lines = set(request.decode().split("\r\n"))
     assert {"GET /%C3%A9%20/ HTTP/1.1", "X: é"} <= lines
     assert b"Content-Length" not in request
     assert b"127.0.0.1" not in request
 
 
-def test_line_breaks_cannot_be_smuggled_in() -> None:
+async def test_line_breaks_cannot_be_smuggled_in() -> None:
     with pytest.raises(ProbeError, match="line break"):
-        _probe(lambda _: b"", headers={"X": ["a\r\nHost: b"]})
+        await _probe(lambda _: b"", headers={"X": ["a\r\nHost: b"]})
 
 
-def test_timeouts_name_the_target() -> None:
-    async def run() -> None:
-        async with _serving(_hangs) as (host, port):
-            with pytest.raises(
-                ProbeError, match=f'Get "http://{host}:{port}/": context deadline exceeded'
-            ):
-                await http_probe(f"http://{host}:{port}/", timeout_s=0.05)
-
-    asyncio.run(run())
+async def test_timeouts_name_the_target() -> None:
+    async with _serving(_hangs) as (host, port):
+        with pytest.raises(
+            ProbeError, match=f'Get "http://{host}:{port}/": context deadline exceeded'
+        ):
+            await http_probe(f"http://{host}:{port}/", timeout_s=0.05)
 
 
-def test_tcp() -> None:
-    async def run() -> None:
-        async with _serving(_hangs) as (host, port):
-            await tcp_probe(host, port, 1.0)
-        with pytest.raises(ProbeError, match=f"dial tcp {host}:{port}: "):
-            await tcp_probe(host, port, 1.0)
-
-    asyncio.run(run())
+async def test_tcp() -> None:
+    async with _serving(_hangs) as (host, port):
+        await tcp_probe(host, port, 1.0)
+    with pytest.raises(ProbeError, match=f"dial tcp {host}:{port}: "):
+        await tcp_probe(host, port, 1.0)

@@ -7,14 +7,12 @@ from pathlib import Path
 import pytest
 
 from proconsul.agent import capacity
-from proconsul.agent.local_state import LocalState
-from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes
 from proconsul.domain.catalog.definitions import CheckDefinition, DefinitionError, ServiceDefinition
 from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService
 from tests.support.services_support import NODE, FakeCatalog, tokens
-from tests.unit.agent.services.test_many_checks import TTL, _run, _service
+from tests.unit.agent.services.test_many_checks import TTL, _registrations, _service
 
 
 @pytest.fixture
@@ -30,8 +28,8 @@ def _web(number: int) -> ServiceDefinition:
 
 
 @pytest.mark.usefixtures("four_rows_of_a_name")
-def test_one_name_leaves_capacity_for_others_until_the_agent_is_full(tmp_path: Path) -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+async def test_one_name_leaves_capacity_for_others_until_the_agent_is_full(tmp_path: Path) -> None:
+    async with _registrations(tmp_path) as (registrations, state):
         await registrations.register_services([_web(1), _web(2)])
         with pytest.raises(DefinitionError, match=r'checks of "web" would take .* deregister some'):
             await registrations.register_services([_web(3)])
@@ -44,12 +42,11 @@ def test_one_name_leaves_capacity_for_others_until_the_agent_is_full(tmp_path: P
             await registrations.register_check(CheckDefinition(name="disk", ttl_ns=1))
         assert len(state.services()) == len(list((tmp_path / "services").iterdir())) == 3
 
-    _run(test, tmp_path)
 
-
+@pytest.mark.virtual_time
 @pytest.mark.usefixtures("four_rows_of_a_name")
-def test_large_texts_count_with_their_size() -> None:
-    async def test(registrations: Registrations, _state: LocalState) -> None:
+async def test_large_texts_count_with_their_size() -> None:
+    async with _registrations() as (registrations, _):
         text, refused = "x" * 40_000, pytest.raises(DefinitionError, match="would take more")
         with refused:
             proxy = ConnectProxyConfig(config={"a": text})
@@ -60,12 +57,11 @@ def test_large_texts_count_with_their_size() -> None:
         with refused:
             await registrations.maintenance.begin(None, text)
 
-    _run(test)
 
-
+@pytest.mark.virtual_time
 @pytest.mark.usefixtures("four_rows_of_a_name")
-def test_capacity_is_free_again_when_the_catalog_has_dropped_a_service() -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+async def test_capacity_is_free_again_when_the_catalog_has_dropped_a_service() -> None:
+    async with _registrations() as (registrations, state):
         await registrations.register_services([_web(1), _web(2)])
         registrations.remove_service("web1")
         with pytest.raises(DefinitionError, match="would take more"):
@@ -73,16 +69,14 @@ def test_capacity_is_free_again_when_the_catalog_has_dropped_a_service() -> None
         await send_changes(state, CatalogWriter(NODE, state, FakeCatalog(), tokens()))
         await registrations.register_services([_web(3)])
 
-    _run(test)
 
-
-def test_a_full_agent_restores_its_files_and_accepts_its_configuration_and_replacements(
+async def test_a_full_agent_restores_its_files_and_accepts_its_configuration_and_replacements(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def before(registrations: Registrations, _state: LocalState) -> None:
+    async with _registrations(tmp_path) as (registrations, _):
         await registrations.register_services([_web(1), _web(2)])
-
-    async def after(registrations: Registrations, state: LocalState) -> None:
+    monkeypatch.setattr(capacity, "BYTES_MAX", 3 * capacity.ROW_BYTES)
+    async with _registrations(tmp_path) as (registrations, state):
         registrations.restore()
         with pytest.raises(DefinitionError, match="would take more"):
             await registrations.register_services([_web(3)])
@@ -90,10 +84,6 @@ def test_a_full_agent_restores_its_files_and_accepts_its_configuration_and_repla
         await registrations.register_services([_web(1)])
         await registrations.maintenance.begin("web1", "an upgrade")
         assert (len(state.services()), len(state.checks())) == (3, 4)
-
-    _run(before, tmp_path)
-    monkeypatch.setattr(capacity, "BYTES_MAX", 3 * capacity.ROW_BYTES)
-    _run(after, tmp_path)
 
 
 def test_ten_thousand_ordinary_services_with_a_check_each_fit() -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -91,30 +92,27 @@ class Servers:
         return self.answer
 
 
-def central(
-    test: Callable[[Servers, CentralConfig, list[NodeService]], Awaitable[None]],
+@asynccontextmanager
+async def central_config(
     *,
     enabled: bool = True,
     data_dir: Path | None = None,
-) -> None:
-    async def main() -> None:
-        servers, seen = Servers(), list[NodeService]()
-        scope, files = TaskScope("test"), Persisted(data_dir)
-        config = CentralConfig(
-            "dc1", servers, scope, tokens(agent="agent"), lambda one, _: seen.append(one),
-            files=files, enabled=enabled,
-        )  # fmt: skip
-        try:
-            await test(servers, config, seen)
-        finally:
-            await scope.aclose()
-            await files.flushed()
-
-    asyncio.run(main())
+) -> AsyncIterator[tuple[Servers, CentralConfig, list[NodeService]]]:
+    servers, seen = Servers(), list[NodeService]()
+    scope, files = TaskScope("test"), Persisted(data_dir)
+    config = CentralConfig(
+        "dc1", servers, scope, tokens(agent="agent"), lambda one, _: seen.append(one),
+        files=files, enabled=enabled,
+    )  # fmt: skip
+    try:
+        yield servers, config, seen
+    finally:
+        await scope.aclose()
+        await files.flushed()
 
 
-def test_a_proxy_is_registered_complete_and_follows_changes() -> None:
-    async def test(servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+async def test_a_proxy_is_registered_complete_and_follows_changes() -> None:
+    async with central_config() as (servers, config, seen):
         fetched = await config.fetch(PROXY, "token")
         assert config.registered(PROXY, "token", fetched) == merged(PROXY, DEFAULTS)
         request = servers.asked[0]
@@ -134,27 +132,21 @@ def test_a_proxy_is_registered_complete_and_follows_changes() -> None:
             await asyncio.sleep(0)
         assert len(servers.asked) == count
 
-    central(test)
 
-
-def test_nothing_is_kept_about_a_proxy_whose_registration_is_refused() -> None:
-    async def test(_servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+async def test_nothing_is_kept_about_a_proxy_whose_registration_is_refused() -> None:
+    async with central_config() as (_, config, _):
         assert await config.fetch(PROXY, "") == DEFAULTS
         assert not config._defaults
 
-    central(test)
 
-
-def test_a_gateway_asks_by_its_own_name_with_the_agents_token() -> None:
-    async def test(servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+async def test_a_gateway_asks_by_its_own_name_with_the_agents_token() -> None:
+    async with central_config() as (servers, config, _):
         await config.fetch(NodeService(id="g", service="gw", kind="mesh-gateway"), "")
         assert (servers.asked[0].name, servers.asked[0].token) == ("gw", "agent")
 
-    central(test)
 
-
-def test_a_registration_waits_for_the_servers_and_fails_without() -> None:
-    async def test(servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+async def test_a_registration_waits_for_the_servers_and_fails_without() -> None:
+    async with central_config() as (servers, config, _):
         servers.error = ProconsulError("No known Consul servers")
         with pytest.raises(
             ProconsulError,
@@ -166,12 +158,10 @@ def test_a_registration_waits_for_the_servers_and_fails_without() -> None:
         servers.error = None
         await until(lambda: servers.asked[-1].min_query_index == 7)
 
-    central(test)
-
 
 @pytest.mark.parametrize("enabled", [True, False])
-def test_other_services_are_none_of_its_business(enabled: bool) -> None:
-    async def test(servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+async def test_other_services_are_none_of_its_business(enabled: bool) -> None:
+    async with central_config(enabled=enabled) as (servers, config, _):
         plain = NodeService(id="web", service="web")
         one = plain if enabled else PROXY
         await config.fetch(one, "")
@@ -179,56 +169,44 @@ def test_other_services_are_none_of_its_business(enabled: bool) -> None:
         await asyncio.sleep(0)
         assert servers.asked == []
 
-    central(test, enabled=enabled)
 
-
-def test_a_proxy_from_before_a_restart_can_wait_for_its_defaults() -> None:
-    async def test(_servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+async def test_a_proxy_from_before_a_restart_can_wait_for_its_defaults() -> None:
+    async with central_config() as (_, config, seen):
         assert config.registered(PROXY, "") == PROXY
         await config.wait_for_defaults(PROXY.id)
         assert seen == [merged(PROXY, DEFAULTS)]
 
-    central(test)
 
-
-def test_a_proxy_without_the_id_of_an_instance_is_registered_without_servers() -> None:
-    async def test(servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+async def test_a_proxy_without_the_id_of_an_instance_is_registered_without_servers() -> None:
+    async with central_config() as (servers, config, seen):
         proxy = replace(PROXY, proxy=replace(PROXY.proxy, destination_service_id=""))
         servers.error = ProconsulError("No known Consul servers")
         assert config.registered(proxy, "", await config.fetch(proxy, "")) == proxy
         servers.error = None
         await until(lambda: seen == [merged(proxy, DEFAULTS)])
 
-    central(test)
-
 
 @pytest.mark.parametrize(("name", "is_kept"), [("web", True), ("other", False)])
-def test_a_proxy_of_the_same_service_keeps_its_defaults_across_a_restart(
+async def test_a_proxy_of_the_same_service_keeps_its_defaults_across_a_restart(
     name: str, is_kept: bool, tmp_path: Path
 ) -> None:
-    async def before(_servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+    async with central_config(data_dir=tmp_path) as (_, config, _):
         config.registered(PROXY, "", DEFAULTS)
-
-    async def after(servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+    async with central_config(data_dir=tmp_path) as (servers, config, seen):
         servers.error = ProconsulError("No known Consul servers")
         proxy = replace(PROXY.proxy, destination_service_name=name)
         config.registered(replace(PROXY, proxy=proxy), "")
         config.restore()
         assert seen == ([merged(PROXY, DEFAULTS)] if is_kept else [])
-
-    central(before, data_dir=tmp_path)
-    central(after, data_dir=tmp_path)
     assert any(Persisted(tmp_path).defaults()) == is_kept
 
 
 @pytest.mark.parametrize("damaged", [b"", b"\x01", DEFAULTS.to_wire()[:-9]])
-def test_damaged_defaults_do_not_stop_the_agent(damaged: bytes, tmp_path: Path) -> None:
-    async def test(_servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+async def test_damaged_defaults_do_not_stop_the_agent(damaged: bytes, tmp_path: Path) -> None:
+    async with central_config(data_dir=tmp_path) as (_, config, seen):
         files = Persisted(tmp_path)
         files.save_defaults(StoredDefaults("p", "web", damaged))
         await files.flushed()
         config.registered(PROXY, "")
         config.restore()
         assert seen == []
-
-    central(test, data_dir=tmp_path)

@@ -6,7 +6,8 @@ import asyncio
 import os
 import random
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,6 @@ from proconsul.domain.catalog.definitions import (
     ServiceDefinition,
 )
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing import virtual_time
 from tests.support.line_counts import Lines
 from tests.support.services_support import NODE, FakeCatalog, FakeClock, tokens
 
@@ -42,21 +42,21 @@ async def _permissions(token: str) -> Authorizer:
     return NOBODY if token == "narrow" else EVERYTHING
 
 
-def _run(test: Test, data_dir: Path | None = None) -> None:
-    async def main() -> None:
-        identity = Identity(NODE.node, NODE.id, "dc1", "dc1")
-        settings = AgentSettings(identity, is_server=False, address="10.0.0.1", data_dir=data_dir)
-        state = LocalState(NODE.node, 0.0)
-        async with TaskScope("test") as scope:
-            await test(
-                Registrations(
-                    settings, state, FakeCatalog(), tokens(), scope, random.Random(0), FakeClock(),
-                    _permissions,
-                ),
-                state,
-            )  # fmt: skip
-
-    (asyncio.run if data_dir else virtual_time.run)(main())
+@asynccontextmanager
+async def _registrations(
+    data_dir: Path | None = None,
+) -> AsyncIterator[tuple[Registrations, LocalState]]:
+    identity = Identity(NODE.node, NODE.id, "dc1", "dc1")
+    settings = AgentSettings(identity, is_server=False, address="10.0.0.1", data_dir=data_dir)
+    state = LocalState(NODE.node, 0.0)
+    async with TaskScope("test") as scope:
+        yield (
+            Registrations(
+                settings, state, FakeCatalog(), tokens(), scope, random.Random(0), FakeClock(),
+                _permissions,
+            ),
+            state,
+        )  # fmt: skip
 
 
 def _service(name: str, *checks: CheckType, token: str = "", **fields: Any) -> ServiceDefinition:
@@ -68,9 +68,10 @@ def _result(state: LocalState, check_id: str) -> tuple[str, str]:
     return check.status, check.output
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("ring", [["a"], ["a", "b"], ["a", "b", "c"]])
-def test_aliases_that_follow_each_other_come_to_rest(ring: list[str]) -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+async def test_aliases_that_follow_each_other_come_to_rest(ring: list[str]) -> None:
+    async with _registrations() as (registrations, state):
         for name, followed in zip(ring, [*ring[1:], ring[0]], strict=True):
             alias = CheckType(alias_service=followed)
             await registrations.register_services([_service(name, alias, alias)])
@@ -80,11 +81,10 @@ def test_aliases_that_follow_each_other_come_to_rest(ring: list[str]) -> None:
         assert state.version == version
         assert {check.status for check in state.checks().values()} == {c.PASSING}
 
-    _run(test)
 
-
-def test_a_failure_passes_through_a_chain_of_aliases() -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+@pytest.mark.virtual_time
+async def test_a_failure_passes_through_a_chain_of_aliases() -> None:
+    async with _registrations() as (registrations, state):
         await registrations.register_services([_service("db", TTL)])
         await registrations.register_services([_service("api", CheckType(alias_service="db"))])
         await registrations.register_services([_service("web", CheckType(alias_service="api"))])
@@ -96,17 +96,16 @@ def test_a_failure_passes_through_a_chain_of_aliases() -> None:
             "Aliased check \"Service 'db' check\" failing: slow",
         )
 
-    _run(test)
 
-
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("token", "local", "shown"),
     [("narrow", False, False), ("wide", False, True), ("narrow", True, True)],
 )
-def test_an_alias_shows_a_later_service_only_with_permission_to_read_it(
+async def test_an_alias_shows_a_later_service_only_with_permission_to_read_it(
     token: str, local: bool, shown: bool
 ) -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+    async with _registrations() as (registrations, state):
         web = _service("web", CheckType(alias_service="db"), token=token)
         registrations.add_service(web, local=local)
         await asyncio.sleep(1)
@@ -117,17 +116,16 @@ def test_an_alias_shows_a_later_service_only_with_permission_to_read_it(
         assert ("secret" in _result(state, "service:web")[1]) is shown
         assert (_result(state, "service:web") != before) is shown
 
-    _run(test)
 
-
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("token", "local", "shown"),
     [("narrow", False, False), ("wide", False, True), ("narrow", True, True)],
 )
-def test_an_alias_fails_with_its_node_but_quotes_it_only_with_permission_to_read_it(
+async def test_an_alias_fails_with_its_node_but_quotes_it_only_with_permission_to_read_it(
     token: str, local: bool, shown: bool
 ) -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+    async with _registrations() as (registrations, state):
         web = _service("web", CheckType(alias_service="web"), token=token)
         registrations.add_service(web, local=local)
         await registrations.register_check(CheckDefinition(name="disk", ttl_ns=TTL.ttl_ns))
@@ -137,22 +135,20 @@ def test_an_alias_fails_with_its_node_but_quotes_it_only_with_permission_to_read
         assert status == c.WARNING
         assert ("secret" in output, "disk" in output) == (shown, shown)
 
-    _run(test)
 
-
-def test_aliases_that_follow_each_other_through_a_hidden_node_check_recover() -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+@pytest.mark.virtual_time
+async def test_aliases_that_follow_each_other_through_a_hidden_node_check_recover() -> None:
+    async with _registrations() as (registrations, state):
         await registrations.register_check(CheckDefinition(name="own", alias_service="web"))
         web = _service("web", CheckType(alias_service="web"), token="narrow")
         await registrations.register_services([web])
         await asyncio.sleep(5)
         assert {check.status for check in state.checks().values()} == {c.PASSING}
 
-    _run(test)
 
-
-def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
-    async def test(registrations: Registrations, _state: LocalState) -> None:
+@pytest.mark.virtual_time
+async def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
+    async with _registrations() as (registrations, _):
         for number in range(300):
             alias = CheckType(alias_service=f"s{number}")
             await registrations.register_services(
@@ -164,16 +160,15 @@ def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
         await lines.busiest_iteration(_iterations(50))
         assert lines.count < 20_000
 
-    _run(test)
-
 
 async def _iterations(count: int) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
 
-def test_checks_that_would_repeat_megabytes_of_tags_are_refused() -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+@pytest.mark.virtual_time
+async def test_checks_that_would_repeat_megabytes_of_tags_are_refused() -> None:
+    async with _registrations() as (registrations, state):
         refused = pytest.raises(DefinitionError, match="fewer checks or shorter tags")
         with refused:
             await registrations.register_services([_service("a", *[TTL] * 100, tags=LARGE_TAGS)])
@@ -188,11 +183,10 @@ def test_checks_that_would_repeat_megabytes_of_tags_are_refused() -> None:
             [_service("traefik", *[TTL] * 300, tags=["x" * 100] * 80)]
         )
 
-    _run(test)
 
-
-def test_large_checks_are_sent_in_several_requests_and_the_worst_first() -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+@pytest.mark.virtual_time
+async def test_large_checks_are_sent_in_several_requests_and_the_worst_first() -> None:
+    async with _registrations() as (registrations, state):
         checks = [replace(TTL, status=c.PASSING)] * 59 + [TTL]
         await registrations.register_services([_service("a", *checks, tags=LARGE_TAGS)])
         catalog = FakeCatalog()
@@ -201,10 +195,8 @@ def test_large_checks_are_sent_in_several_requests_and_the_worst_first() -> None
         assert max(len(encode(request)) for _, request in catalog.calls) < 400_000
         assert catalog.calls[0][1].checks[0].status == c.CRITICAL
 
-    _run(test)
 
-
-def test_the_event_loop_touches_no_file_of_a_registration(
+async def test_the_event_loop_touches_no_file_of_a_registration(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads: set[threading.Thread] = set()
@@ -215,7 +207,7 @@ def test_the_event_loop_touches_no_file_of_a_registration(
             call(*args, **named),
         )[1]
 
-    async def test(registrations: Registrations, _state: LocalState) -> None:
+    async with _registrations(tmp_path) as (registrations, _):
         with monkeypatch.context() as patch:
             for owner, name in ((os, "open"), (os, "replace"), (os, "unlink"), (Path, "open")):
                 patch.setattr(owner, name, noted(getattr(owner, name)))
@@ -225,14 +217,13 @@ def test_the_event_loop_touches_no_file_of_a_registration(
             assert len(list((tmp_path / "checks" / "state").iterdir())) == 1
             registrations.remove_service("a")
             await registrations.flushed()
-
-    _run(test, tmp_path)
     assert threads
     assert threading.main_thread() not in threads
 
 
-def test_a_check_id_that_the_catalog_would_refuse_is_refused_immediately() -> None:
-    async def test(registrations: Registrations, state: LocalState) -> None:
+@pytest.mark.virtual_time
+async def test_a_check_id_that_the_catalog_would_refuse_is_refused_immediately() -> None:
+    async with _registrations() as (registrations, state):
         refused = pytest.raises(DefinitionError, match="CheckID: 32769 characters are too many")
         with refused:
             await registrations.register_check(CheckDefinition(name="c" * 32769, ttl_ns=1))
@@ -240,5 +231,3 @@ def test_a_check_id_that_the_catalog_would_refuse_is_refused_immediately() -> No
             check = CheckType(check_id="c" * 32769, ttl_ns=1)
             await registrations.register_services([_service("a", check)])
         assert not state.checks()
-
-    _run(test)

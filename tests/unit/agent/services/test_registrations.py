@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import msgspec
@@ -56,25 +56,21 @@ class _Agent:
         self.configured = ConfiguredDefinitions(self.registrations, self.state)
 
 
-def _with_agents(
-    path: Path | None, *acts: Callable[[_Agent], Awaitable[None]], clock: FakeClock | None = None
-) -> None:
-    """Each act on an agent of its own, one after the other on the same data directory."""
-
-    async def run() -> None:
-        for act in acts:
-            agent = _Agent(path, clock)
-            await act(agent)
-            await agent.registrations.flushed()
-            for check_id in list(agent.state.check_entries()):
-                agent.runner.stop(check_id)
-            await agent.scope.aclose()
-
-    asyncio.run(run())
+@asynccontextmanager
+async def _running_agent(
+    path: Path | None, clock: FakeClock | None = None
+) -> AsyncIterator[_Agent]:
+    """Yields an agent with the data directory `path`, and flushes its files when it stops."""
+    agent = _Agent(path, clock)
+    yield agent
+    await agent.registrations.flushed()
+    for check_id in list(agent.state.check_entries()):
+        agent.runner.stop(check_id)
+    await agent.scope.aclose()
 
 
-def test_defaults_of_services_and_their_checks() -> None:
-    async def act(agent: _Agent) -> None:
+async def test_defaults_of_services_and_their_checks() -> None:
+    async with _running_agent(None) as agent:
         await agent.registrations.register_services([SHOP])  # without a directory: kept nowhere
         service = agent.state.service("shop")
         own = c.ServiceAddress("10.1.1.1", 80)
@@ -85,61 +81,47 @@ def test_defaults_of_services_and_their_checks() -> None:
         names = [check.name for check in agent.state.checks().values()]
         assert names == ["Service 'shop' check", "other"]
 
-    _with_agents(None, act)
 
-
-def test_services_and_checks_survive_a_restart(tmp_path: Path) -> None:
+async def test_services_and_checks_survive_a_restart(tmp_path: Path) -> None:
     node_check = CheckDefinition(check_id="disk", name="disk", ttl_ns=TTL)
-
-    async def register(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         await agent.registrations.register_services([SHOP])
         await agent.registrations.register_check(node_check)
-
-    async def remove(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         agent.registrations.restore()
         assert agent.state.service_token("shop") == "token"
         assert set(agent.state.checks()) == {"service:shop:1", "service:shop:2", "disk"}
         agent.registrations.remove_service("shop")
         agent.registrations.remove_check("disk")
-
-    async def look(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         agent.registrations.restore()
         assert not agent.state.services()
         assert not agent.state.checks()
-
-    _with_agents(tmp_path, register, remove, look)
     files = [path for path in tmp_path.rglob("*") if path.is_file()]
     assert files == []
 
 
-def test_ttl_state_survives_a_restart_until_it_expires(tmp_path: Path) -> None:
+async def test_ttl_state_survives_a_restart_until_it_expires(tmp_path: Path) -> None:
     clock = FakeClock()
-
-    async def register(agent: _Agent) -> None:
+    async with _running_agent(tmp_path, clock) as agent:
         await agent.registrations.register_services([SHOP])
         agent.registrations.heartbeat("service:shop:1", c.PASSING, "fine")
-
-    def status(wanted: str, output: str) -> Callable[[_Agent], Awaitable[None]]:
-        async def act(agent: _Agent) -> None:
+    for expected in ((c.PASSING, "fine"), (c.PASSING, "fine"), (c.CRITICAL, "")):
+        async with _running_agent(tmp_path, clock) as agent:
             agent.registrations.restore()
             check = agent.state.check("service:shop:1")
             assert check is not None
-            assert (check.status, check.output) == (wanted, output)
+            assert (check.status, check.output) == expected
             clock.unix += 29.0
-
-        return act
-
-    _with_agents(
-        tmp_path, register, status(c.PASSING, "fine"), status(c.PASSING, "fine"), clock=clock
-    )
-    _with_agents(tmp_path, status(c.CRITICAL, ""), clock=clock)
     secrets = [p.stat().st_mode & 0o077 for p in tmp_path.rglob("*") if p.is_file()]
     assert secrets
     assert not any(secrets)
 
 
-def test_damaged_files_are_passed_over(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def register(agent: _Agent) -> None:
+async def test_damaged_files_are_passed_over(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with _running_agent(tmp_path) as agent:
         await agent.registrations.register_services([SHOP])
         agent.registrations.heartbeat("service:shop:1", c.PASSING, "fine")
         await agent.registrations.flushed()
@@ -149,20 +131,17 @@ def test_damaged_files_are_passed_over(tmp_path: Path, caplog: pytest.LogCapture
         for path in (tmp_path / "checks" / "state").iterdir():
             path.write_bytes(b"\xff")
         (tmp_path / "services" / "half.tmp").write_bytes(b"{")
-
-    async def look(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         agent.registrations.restore()
         assert set(agent.state.services()) == {"shop"}
         check = agent.state.check("service:shop:1")
         assert check is not None
         assert check.status == c.CRITICAL
-
-    _with_agents(tmp_path, register, look)
     assert caplog.text.count("delete the file") == 2
     assert "cannot restore a check's state" in caplog.text
 
 
-def test_a_forbidden_script_is_critical_and_keeps_its_file(tmp_path: Path) -> None:
+async def test_a_forbidden_script_is_critical_and_keeps_its_file(tmp_path: Path) -> None:
     script = CheckType(script_args=("true",), interval_ns=10**9)
     check = c.HealthCheck(check_id="script", name="script")
 
@@ -173,31 +152,32 @@ def test_a_forbidden_script_is_critical_and_keeps_its_file(tmp_path: Path) -> No
         assert agent.registrations.runner.spec("script") is None
 
     Registration(None, tmp_path / "checks").keep(lambda files: files.check(check, script, ""))
-    _with_agents(tmp_path, restore, restore)
+    async with _running_agent(tmp_path) as agent:
+        await restore(agent)
+    async with _running_agent(tmp_path) as agent:
+        await restore(agent)
 
 
-def test_a_stored_check_with_thresholds_that_are_now_refused_still_runs(tmp_path: Path) -> None:
+async def test_a_stored_check_with_thresholds_that_are_now_refused_still_runs(
+    tmp_path: Path,
+) -> None:
     how = CheckType(ttl_ns=TTL, failures_before_warning=3)
     check = c.HealthCheck(check_id="old", name="old")
-
-    async def restore(agent: _Agent) -> None:
+    Registration(None, tmp_path / "checks").keep(lambda files: files.check(check, how, ""))
+    async with _running_agent(tmp_path) as agent:
         agent.registrations.restore()
         assert agent.registrations.runner.spec("old") is not None
 
-    Registration(None, tmp_path / "checks").keep(lambda files: files.check(check, how, ""))
-    _with_agents(tmp_path, restore)
 
-
-def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
-    async def enable(agent: _Agent) -> None:
+async def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
+    async with _running_agent(tmp_path) as agent:
         await agent.registrations.register_services([SHOP])
         await agent.registrations.maintenance.begin("shop", "")
         await agent.registrations.maintenance.begin("shop", "again")
         await agent.registrations.maintenance.begin(None, "disk")
         with pytest.raises(UnknownIdError):
             await agent.registrations.maintenance.begin("x", "")
-
-    async def disable(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         agent.registrations.restore()
         check = agent.state.check("_service_maintenance:shop")
         assert check is not None
@@ -209,16 +189,13 @@ def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
         assert node.notes == "disk"
         agent.registrations.maintenance.end("shop")
         agent.registrations.maintenance.end(None)
-
-    async def look(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         agent.registrations.restore()
         assert set(agent.state.checks()) == {"service:shop:1", "service:shop:2"}
 
-    _with_agents(tmp_path, enable, disable, look)
 
-
-def test_registering_again_keeps_the_status_and_can_replace_checks() -> None:
-    async def act(agent: _Agent) -> None:
+async def test_registering_again_keeps_the_status_and_can_replace_checks() -> None:
+    async with _running_agent(None) as agent:
         reg = agent.registrations
         await reg.register_services([SHOP])
         reg.heartbeat("service:shop:1", c.PASSING, "fine")
@@ -233,11 +210,9 @@ def test_registering_again_keeps_the_status_and_can_replace_checks() -> None:
         assert set(agent.state.checks()) == {"service:shop"}
         assert agent.runner.stats()["check_ttls"] == "1"
 
-    _with_agents(None, act)
 
-
-def test_what_is_not_allowed_or_unknown_is_refused() -> None:
-    async def act(agent: _Agent) -> None:
+async def test_what_is_not_allowed_or_unknown_is_refused() -> None:
+    async with _running_agent(None) as agent:
         reg = agent.registrations
         script = CheckDefinition(name="s", script_args=["true"], interval_ns=TTL)
         with pytest.raises(DefinitionError, match="disabled on this agent from remote calls"):
@@ -251,11 +226,9 @@ def test_what_is_not_allowed_or_unknown_is_refused() -> None:
         with pytest.raises(UnknownIdError):
             reg.remove_check("x")
 
-    _with_agents(None, act)
 
-
-def test_services_are_removed_that_were_critical_too_long(tmp_path: Path) -> None:
-    async def act(agent: _Agent) -> None:
+async def test_services_are_removed_that_were_critical_too_long(tmp_path: Path) -> None:
+    async with _running_agent(tmp_path) as agent:
         definition = ServiceDefinition(
             c.NodeService(service="shop"),
             (CheckType(ttl_ns=TTL, deregister_critical_service_after_ns=1),),  # raised to 1 min
@@ -268,14 +241,11 @@ def test_services_are_removed_that_were_critical_too_long(tmp_path: Path) -> Non
         await agent.registrations.remove_critical()
         assert not agent.state.services()
 
-    _with_agents(tmp_path, act)
 
-
-def test_reload_removes_what_the_files_no_longer_define(tmp_path: Path) -> None:
+async def test_reload_removes_what_the_files_no_longer_define(tmp_path: Path) -> None:
     disk = CheckDefinition(name="disk", ttl_ns=TTL)
     http = ServiceDefinition(c.NodeService(service="http"))
-
-    async def act(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         reg = agent.registrations
         await agent.configured.apply([SHOP, http], [disk])
         await reg.register_services([ServiceDefinition(c.NodeService(service="api"))])
@@ -290,11 +260,9 @@ def test_reload_removes_what_the_files_no_longer_define(tmp_path: Path) -> None:
         assert not agent.state.checks()
         await agent.configured.apply([], [])
 
-    _with_agents(tmp_path, act)
 
-
-def test_first_results_wait_for_probes_alone() -> None:
-    async def act(agent: _Agent) -> None:
+async def test_first_results_wait_for_probes_alone() -> None:
+    async with _running_agent(None) as agent:
         reg = agent.registrations
         reg.add_check(CheckDefinition(name="ttl", ttl_ns=TTL))
         assert reg.first_results()
@@ -304,15 +272,12 @@ def test_first_results_wait_for_probes_alone() -> None:
         agent.state.update_check("tcp", c.PASSING, "", 0.0)
         assert reg.first_results()
 
-    _with_agents(None, act)
 
-
-def test_what_a_full_disk_does_not_keep_is_not_registered(
+async def test_what_a_full_disk_does_not_keep_is_not_registered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     changed = msgspec.structs.replace(SHOP.service, port=81)
-
-    async def act(agent: _Agent) -> None:
+    async with _running_agent(tmp_path) as agent:
         reg, capacity = agent.registrations, 2
         await reg.register_services([SHOP])
         before = agent.state.services(), agent.state.checks(), _contents(tmp_path)
@@ -334,8 +299,6 @@ def test_what_a_full_disk_does_not_keep_is_not_registered(
             with pytest.raises(NotKeptError, match=r"nothing was changed.*No space left on device"):
                 await attempt()
             assert (agent.state.services(), agent.state.checks(), _contents(tmp_path)) == before
-
-    _with_agents(tmp_path, act)
 
 
 def _contents(directory: Path) -> dict[Path, bytes]:

@@ -67,59 +67,47 @@ def _names(files: Persisted) -> list[str]:
     return sorted(stored.service.id for stored in files.services())
 
 
-def test_a_registration_follows_one_whose_client_hung_up(
+async def test_a_registration_follows_one_whose_client_hung_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def test() -> None:
-        files = _Files(tmp_path)
-        async with _hung_up(files, monkeypatch):
-            following = asyncio.ensure_future(_register(files, "web"))
-            await asyncio.sleep(0)
-        await following
-        assert _names(files) == files.registered == ["gone", "web"]
-        assert [path.suffix for path in (tmp_path / "services").iterdir()] == ["", ""]
-
-    asyncio.run(test())
-
-
-def test_removed_registrations_do_not_return_after_a_restart(tmp_path: Path) -> None:
-    async def test() -> None:
-        files = _Files(tmp_path)
-        await _register(files, "web")
-        removal = asyncio.ensure_future(_remove(files, "web"))
+    files = _Files(tmp_path)
+    async with _hung_up(files, monkeypatch):
+        following = asyncio.ensure_future(_register(files, "web"))
         await asyncio.sleep(0)
-        removal.cancel()
-        await _register(files, "later")
-        assert _names(files) == files.registered == ["later"]
-
-    asyncio.run(test())
+    await following
+    assert _names(files) == files.registered == ["gone", "web"]
+    assert [path.suffix for path in (tmp_path / "services").iterdir()] == ["", ""]
 
 
-def test_a_change_is_dropped_if_its_client_hangs_up_before_its_turn(
+async def test_removed_registrations_do_not_return_after_a_restart(tmp_path: Path) -> None:
+    files = _Files(tmp_path)
+    await _register(files, "web")
+    removal = asyncio.ensure_future(_remove(files, "web"))
+    await asyncio.sleep(0)
+    removal.cancel()
+    await _register(files, "later")
+    assert _names(files) == files.registered == ["later"]
+
+
+async def test_a_change_is_dropped_if_its_client_hangs_up_before_its_turn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def test() -> None:
-        files = _Files(tmp_path)
-        async with _hung_up(files, monkeypatch):
-            waiting = asyncio.ensure_future(_register(files, "web"))
-            await asyncio.sleep(0)
-            waiting.cancel()
-        await _register(files, "later")
-        assert _names(files) == files.registered == ["gone", "later"]
-
-    asyncio.run(test())
+    files = _Files(tmp_path)
+    async with _hung_up(files, monkeypatch):
+        waiting = asyncio.ensure_future(_register(files, "web"))
+        await asyncio.sleep(0)
+        waiting.cancel()
+    await _register(files, "later")
+    assert _names(files) == files.registered == ["gone", "later"]
 
 
-def test_the_report_of_a_check_that_was_removed_and_added_again_is_kept(
+async def test_the_report_of_a_check_that_was_removed_and_added_again_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def main() -> None:
-        files = _Files(tmp_path)
-        async with _hung_up(files, monkeypatch):
-            files.save_report(StoredReport("ttl", "old"))
-            files.forget_report("ttl")
-            files.save_report(StoredReport("ttl", "new"))
-        await files.flushed()
-
-    asyncio.run(main())
+    files = _Files(tmp_path)
+    async with _hung_up(files, monkeypatch):
+        files.save_report(StoredReport("ttl", "old"))
+        files.forget_report("ttl")
+        files.save_report(StoredReport("ttl", "new"))
+    await files.flushed()
     assert Persisted(tmp_path).report("ttl") == StoredReport("ttl", "new")

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 
 from proconsul.cli.client import Client
 from proconsul.cli.main import main
@@ -31,7 +30,7 @@ def _with_rows(findings: Findings, table: Any, **rows: Any) -> None:
 
 
 @pytest.mark.parametrize(("name", "refused"), [("127.0.0.1", 0), ("other.example", 4)])
-def test_issuers_kubernetes_and_vault_must_pass_a_handshake(
+async def test_issuers_kubernetes_and_vault_must_pass_a_handshake(
     tmp_path: Path, name: str, refused: int
 ) -> None:
     files, findings, peer = TestAuthority(tmp_path).issue("peer", [name]), Findings(), Issuer()
@@ -60,18 +59,14 @@ def test_issuers_kubernetes_and_vault_must_pass_a_handshake(
     )
     vault = {"Address": url, "Token": "secret", "CAFile": files.ca, "IntermediatePKIPath": "i"}
     findings.store.tables.ca_config[""] = CAConfiguration(provider="vault", config=vault)
-
-    async def run() -> None:
-        async with await asyncio.start_server(peer.respond, "127.0.0.1", port, ssl=context):
-            await check_handshakes(findings)
-
-    uvloop.run(run())
+    async with await asyncio.start_server(peer.respond, "127.0.0.1", port, ssl=context):
+        await check_handshakes(findings)
     assert len(findings.obstacles) == refused, findings.obstacles
     assert all("certificate" in text for text in findings.obstacles)
 
 
 @pytest.mark.parametrize(("is_expired", "verdict"), [(False, "incomplete"), (True, "unsafe")])
-def test_an_unreachable_server_or_an_expired_certificate_is_not_safe(
+async def test_an_unreachable_server_or_an_expired_certificate_is_not_safe(
     tmp_path: Path, is_expired: bool, verdict: str
 ) -> None:
     files = TestAuthority(tmp_path).server("s", "dc1", expired=is_expired)
@@ -81,7 +76,7 @@ def test_an_unreachable_server_or_an_expired_certificate_is_not_safe(
         " verify_incoming = true verify_outgoing = true"
     )
     findings.check_configuration([], ["-bind=127.0.0.1", "-hcl", settings], {})
-    uvloop.run(check_handshakes(findings))
+    await check_handshakes(findings)
     assert findings.verdict == verdict
 
 

@@ -27,12 +27,14 @@ from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.client import enrol
 from proconsul.testing.waiting import until
-from tests.support.enrolment_support import ROOT, Cluster, with_primary
+from tests.support.enrolment_support import ROOT, Cluster, started_primary
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 LINE = InvitationLine("secret", (), "dc2", "consul", ("server", "gateway"), "dc1", (), ()).encode()
 CONFIG, DATA = Path("here/config"), Path("here/data")
 Output = pytest.CaptureFixture[str]
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
 @pytest.fixture(autouse=True)
@@ -181,7 +183,6 @@ def test_the_default_address_is_never_a_guess() -> None:
             host.default_address(table)
 
 
-@with_primary
 async def test_an_interrupted_join_is_finished_with_the_same_use(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,7 +198,6 @@ async def test_an_interrupted_join_is_finished_with_the_same_use(
     assert CONFIG / "join-key.pem" not in written()
 
 
-@with_primary
 async def test_a_refused_or_unreachable_join_leaves_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
@@ -214,7 +214,6 @@ async def test_a_refused_or_unreachable_join_leaves_nothing(
     assert await join(astray, "-via", "{}:{}".format(*line.servers[0])) == 0
 
 
-@with_primary
 async def test_a_server_of_another_federation_does_not_join_with_its_state(
     cluster: Cluster, capsys: Output
 ) -> None:
@@ -230,7 +229,6 @@ async def test_a_server_of_another_federation_does_not_join_with_its_state(
     }
 
 
-@with_primary
 async def test_a_revoked_management_token_does_not_return_in_the_next_term(
     cluster: Cluster,
 ) -> None:

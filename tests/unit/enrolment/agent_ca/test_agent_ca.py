@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
-from functools import partial, wraps
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -152,28 +152,22 @@ class Agents:
 
 
 @pytest.fixture
-def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Agents:
+async def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Agents]:
+    """Yields the agents after the primary's server has started."""
     for name in ("DRAIN_S", "RETRY_S_MIN"):
         monkeypatch.setattr(renewal, name, 0.02)
     monkeypatch.setattr(renewal, "RETRY_S_MAX", 0.1)
     monkeypatch.setattr(rotation, "POLL_S", 0.02)
     monkeypatch.setattr(signers, "RETRY_S", 0.02)
-    return Agents(tmp_path)
+    agents = Agents(tmp_path)
+    try:
+        await agents.start("dc1")
+        yield agents
+    finally:
+        for node in list(agents.scopes):
+            await agents.stop(node)
 
 
-def with_primary(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    async def run(agents: Agents, **others: object) -> None:
-        try:
-            await agents.start("dc1")
-            await test(agents, **others)
-        finally:
-            for node in list(agents.scopes):
-                await agents.stop(node)
-
-    return wraps(test)(lambda **fixtures: asyncio.run(run(**fixtures)))
-
-
-@with_primary
 async def test_a_renewal_keeps_the_name_and_the_old_key_ends_when_the_new_one_is_used(
     agents: Agents,
 ) -> None:
@@ -185,7 +179,6 @@ async def test_a_renewal_keeps_the_name_and_the_old_key_ends_when_the_new_one_is
         await agents.renew(first)
 
 
-@with_primary
 async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -> None:
     own = signed_by(agents.root, WEB)
     await agents.renew(own)
@@ -208,7 +201,6 @@ async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -
         await agents.intermediate(own)
 
 
-@with_primary
 async def test_a_revoked_agent_needs_a_newer_certificate(agents: Agents) -> None:
     own = await agents.renew(signed_by(agents.root, WEB))
     await agents.cores["dc1"].call(methods.AGENT_CA_REVOKE, RevokeRequest(node="Web"))
@@ -217,14 +209,12 @@ async def test_a_revoked_agent_needs_a_newer_certificate(agents: Agents) -> None
     await agents.renew(signed_by(agents.root, WEB, age_s=-2))
 
 
-@with_primary
 async def test_a_client_renews_a_certificate_that_has_expired(agents: Agents) -> None:
     agents.enrol("web", age_s=90 * DAY_S)
     await agents.start("web")
     assert await agents.cores["web"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
 
 
-@with_primary
 async def test_a_certificate_from_a_leader_with_a_wrong_clock_is_not_installed(
     agents: Agents, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -237,7 +227,6 @@ async def test_a_certificate_from_a_leader_with_a_wrong_clock_is_not_installed(
     await starting
 
 
-@with_primary
 async def test_a_rotation_waits_for_an_agent_that_catches_up_after_it_was_skipped(
     agents: Agents,
 ) -> None:
@@ -257,7 +246,6 @@ async def test_a_rotation_waits_for_an_agent_that_catches_up_after_it_was_skippe
     assert agents.bundle("web") == agents.state().trust.bundle
 
 
-@with_primary
 async def test_a_rotation_ends_open_connections_of_old_certificates(agents: Agents) -> None:
     agents.enrol("thief")
     pool = ConnectionPool(DirectDialer(TlsContexts(agents.tls("thief"))), Metrics())
@@ -273,7 +261,6 @@ async def test_a_rotation_ends_open_connections_of_old_certificates(agents: Agen
         await agents.renew(signed_by(agents.root, WEB))
 
 
-@with_primary
 async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: Agents) -> None:
     await agents.start("dc2")
     (stolen,) = agents.state("dc2").signers
@@ -288,7 +275,6 @@ async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: 
 
 
 @pytest.mark.parametrize("phase", list(Phase))
-@with_primary
 async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
     agents: Agents, phase: Phase
 ) -> None:
@@ -311,7 +297,6 @@ async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
     assert agents.bundle("dc2") == agents.state("dc2").trust.bundle
 
 
-@with_primary
 async def test_an_old_snapshot_does_not_bring_a_retired_root_back(agents: Agents) -> None:
     before = agents.state()
     await agents.rotate()
@@ -323,7 +308,6 @@ async def test_an_old_snapshot_does_not_bring_a_retired_root_back(agents: Agents
     await until(lambda: agent_ca.oldest_generation(agents.bundle("dc1")) == 3)
 
 
-@with_primary
 async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
     agents: Agents,
 ) -> None:

@@ -14,10 +14,11 @@ from proconsul.rpc import methods
 from proconsul.rpc.dialer import HopError
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
-from tests.support.enrolment_support import Cluster, applicant, with_primary
+from tests.support.enrolment_support import Cluster, applicant, started_primary
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
-@with_primary
 async def test_a_client_that_poses_as_a_server_cannot_announce_an_epoch(cluster: Cluster) -> None:
     key, first = new_key(), cluster.first
     got = await enrol(await cluster.invite("dc1", "client"), applicant("rogue", key=key))

@@ -20,11 +20,10 @@ from proconsul.rpc import methods
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
-from tests.support.promotion_support import ACL, MASTER, federation, on_a_loop
+from tests.support.promotion_support import ACL, MASTER, federation
 from tests.support.server_support import client, running
 
 
-@on_a_loop
 async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as fed:
         local = await fed.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken(local=True))
@@ -50,7 +49,6 @@ async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("victim", ["dc1", "dc2"])
 @pytest.mark.parametrize("phase", ["catching up", "committing", "committed"])
-@on_a_loop
 async def test_a_handover_survives_the_loss_of_a_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, phase: str, victim: str
 ) -> None:
@@ -83,7 +81,6 @@ async def test_a_handover_survives_the_loss_of_a_leader(
         assert fed.services("dc2") == {"before", "after"}
 
 
-@on_a_loop
 async def test_a_handover_that_cannot_finish_is_given_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,7 +99,6 @@ async def test_a_handover_that_cannot_finish_is_given_up(
         assert "dc2 did not catch up" in status.handover.error
 
 
-@on_a_loop
 async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
     async with federation(tmp_path) as fed:
 
@@ -136,7 +132,6 @@ async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
         assert not fed.servers["dc1"].store.metadata.has_records()
 
 
-@on_a_loop
 async def test_what_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as fed:
         revoked = await fed.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken())
@@ -189,7 +184,6 @@ async def test_what_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_path: Pa
 
 
 @pytest.mark.parametrize("force", [True, False])
-@on_a_loop
 async def test_the_later_of_competing_promotions_wins(tmp_path: Path, force: bool) -> None:
     async with federation(tmp_path, 3) as fed:
         fed.partition("dc2")
@@ -204,7 +198,6 @@ async def test_the_later_of_competing_promotions_wins(tmp_path: Path, force: boo
         assert fed.conflicts("dc3") == {("service-defaults/dc3", "only-here")}
 
 
-@on_a_loop
 async def test_an_older_snapshot_does_not_undo_a_promotion(tmp_path: Path) -> None:
     async def chunks(*parts: bytes) -> AsyncIterator[bytes]:
         for part in parts:
@@ -227,7 +220,6 @@ async def test_an_older_snapshot_does_not_undo_a_promotion(tmp_path: Path) -> No
         await fed.agree_on("dc2")
 
 
-@on_a_loop
 async def test_an_edited_primary_is_obeyed_and_can_get_an_epoch(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as fed:
         await fed.stop("dc1")
@@ -245,7 +237,6 @@ async def test_an_edited_primary_is_obeyed_and_can_get_an_epoch(tmp_path: Path) 
         await fed.agree_on("dc3")
 
 
-@on_a_loop
 async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(
     tmp_path: Path,
 ) -> None:

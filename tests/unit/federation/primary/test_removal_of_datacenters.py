@@ -21,9 +21,11 @@ from proconsul.rpc.server.removed_peers import datacenters_of
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
-from tests.support.enrolment_support import ROOT, Cluster, applicant, with_primary
+from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 from tests.support.grpc_support import connected
 from tests.support.promotion_support import federation
+
+cluster = pytest.fixture(started_primary, name="cluster")
 
 
 def knows(server: Server, datacenter: str) -> bool:
@@ -34,83 +36,69 @@ def knows(server: Server, datacenter: str) -> bool:
     )
 
 
-def test_a_removal_reaches_an_absent_datacenter_and_outlasts_promotion_and_restart(
+async def test_a_removal_reaches_an_absent_datacenter_and_outlasts_promotion_and_restart(
     tmp_path: Path,
 ) -> None:
-    async def test() -> None:
-        async with federation(tmp_path, 3) as running:
-            servers = running.servers
-            await running.stop("dc2")
-            removal = await running.rpc("dc1", FEDERATION_REMOVE, target="dc3")
-            assert (removal.servers, removal.unconfirmed) == (("dc3.dc3",), ("dc2.dc2",))
-            await running.start("dc2")
-            await until(
-                lambda: not knows(servers["dc1"], "dc3") and not knows(servers["dc2"], "dc3")
-            )
-            assert not (await running.rpc("dc2", FEDERATION_REMOVE, target="dc3")).unconfirmed
-            await running.stop("dc1")
-            await running.promote("dc2", force=True)
-            await running.rpc("dc2", FEDERATION_REMOVE, target="dc1")
-            await running.restart("dc2")
-            await until(
-                lambda: not knows(servers["dc2"], "dc3") and not knows(servers["dc2"], "dc1")
-            )
-
-    asyncio.run(test())
+    async with federation(tmp_path, 3) as running:
+        servers = running.servers
+        await running.stop("dc2")
+        removal = await running.rpc("dc1", FEDERATION_REMOVE, target="dc3")
+        assert (removal.servers, removal.unconfirmed) == (("dc3.dc3",), ("dc2.dc2",))
+        await running.start("dc2")
+        await until(lambda: not knows(servers["dc1"], "dc3") and not knows(servers["dc2"], "dc3"))
+        assert not (await running.rpc("dc2", FEDERATION_REMOVE, target="dc3")).unconfirmed
+        await running.stop("dc1")
+        await running.promote("dc2", force=True)
+        await running.rpc("dc2", FEDERATION_REMOVE, target="dc1")
+        await running.restart("dc2")
+        await until(lambda: not knows(servers["dc2"], "dc3") and not knows(servers["dc2"], "dc1"))
 
 
-def test_a_promotion_while_removed_does_not_take_over_after_readmission(tmp_path: Path) -> None:
-    async def test() -> None:
-        async with federation(tmp_path) as running:
-            primary, removed = running.servers["dc1"], running.servers["dc2"]
-            (destination,) = primary.routes.servers("dc2")
-            running.partition("dc2")
-            await running.rpc("dc1", FEDERATION_REMOVE, target="dc2")
-            await running.promote("dc2", force=True)
-            await running.rpc("dc1", FEDERATION_REMOVE, target="dc2", undo=True)
-            running.partition()
-            await primary.role_exchange.fetch(destination)
-            assert running.primary("dc1") == "dc1"
+async def test_a_promotion_while_removed_does_not_take_over_after_readmission(
+    tmp_path: Path,
+) -> None:
+    async with federation(tmp_path) as running:
+        primary, removed = running.servers["dc1"], running.servers["dc2"]
+        (destination,) = primary.routes.servers("dc2")
+        running.partition("dc2")
+        await running.rpc("dc1", FEDERATION_REMOVE, target="dc2")
+        await running.promote("dc2", force=True)
+        await running.rpc("dc1", FEDERATION_REMOVE, target="dc2", undo=True)
+        running.partition()
+        await primary.role_exchange.fetch(destination)
+        assert running.primary("dc1") == "dc1"
 
-            await removed.wan.join([host_port(primary.wan.local().address)])
-            await running.promote("dc1", force=True)
-            await running.agree_on("dc1")
-            # The first join may arrive while the primary's gossip still excludes dc2.
-            async with asyncio.timeout(30):
-                while refusals := (await running.promote("dc2")).refusals:
-                    assert "no server of 'dc2' responds" in refusals[-1]
-                    await removed.wan.join([host_port(primary.wan.local().address)])
-                    await asyncio.sleep(0.05)
-            await running.agree_on("dc2")
-
-    asyncio.run(test())
-
-
-def test_refusals_name_a_remedy_and_change_nothing(tmp_path: Path) -> None:
-    async def test() -> None:
-        async with federation(tmp_path) as running:
-            primary, wan = running.servers["dc1"], running.servers["dc2"].wan
-
-            async def refusal(target: str, **fields: object) -> str:
-                return (
-                    await running.rpc("dc2", FEDERATION_REMOVE, target=target, **fields)
-                ).refusal
-
-            assert "federation promote" in await refusal("dc1")
-            assert "choose one of dc1, dc2" in await refusal("dc9")
-            assert "was not removed" in await refusal("dc2", undo=True)
-            assert not await refusal("dc2", dry_run=True)
-            with pytest.raises(ProconsulError, match="Permission denied"):
-                await refusal("dc2", token="")
-            await wan.set_tags({k: v for k, v in wan.local().tags.items() if k != "proconsul"})
-            await until(lambda: "proconsul" not in primary.wan.member("dc2.dc2").tags)
-            assert "force-leave" in await refusal("dc2")
-            assert not primary.store.metadata.has_records()
-
-    asyncio.run(test())
+        await removed.wan.join([host_port(primary.wan.local().address)])
+        await running.promote("dc1", force=True)
+        await running.agree_on("dc1")
+        # The first join may arrive while the primary's gossip still excludes dc2.
+        async with asyncio.timeout(30):
+            while refusals := (await running.promote("dc2")).refusals:
+                assert "no server of 'dc2' responds" in refusals[-1]
+                await removed.wan.join([host_port(primary.wan.local().address)])
+                await asyncio.sleep(0.05)
+        await running.agree_on("dc2")
 
 
-@with_primary
+async def test_refusals_name_a_remedy_and_change_nothing(tmp_path: Path) -> None:
+    async with federation(tmp_path) as running:
+        primary, wan = running.servers["dc1"], running.servers["dc2"].wan
+
+        async def refusal(target: str, **fields: object) -> str:
+            return (await running.rpc("dc2", FEDERATION_REMOVE, target=target, **fields)).refusal
+
+        assert "federation promote" in await refusal("dc1")
+        assert "choose one of dc1, dc2" in await refusal("dc9")
+        assert "was not removed" in await refusal("dc2", undo=True)
+        assert not await refusal("dc2", dry_run=True)
+        with pytest.raises(ProconsulError, match="Permission denied"):
+            await refusal("dc2", token="")
+        await wan.set_tags({k: v for k, v in wan.local().tags.items() if k != "proconsul"})
+        await until(lambda: "proconsul" not in primary.wan.member("dc2.dc2").tags)
+        assert "force-leave" in await refusal("dc2")
+        assert not primary.store.metadata.has_records()
+
+
 async def test_the_record_alone_revokes_all_access_until_a_new_invitation(cluster: Cluster) -> None:
     """This is also what a new leader finds if its predecessor died after the first write."""
     await cluster.add_gateway()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -33,7 +33,10 @@ from proconsul.server.replication.replicator import RateLimits, Replicator
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from tests.support.federation_support import gateway_node, run_in_memory, state
+from tests.support.federation_support import gateway_node, state
+
+pytestmark = pytest.mark.virtual_time(deadline_s=20)
+
 
 LOCAL = ("10.2.0.1", 8443)
 QUICK = RateLimits(rounds_per_s=1000.0, applies_per_s=1000.0)
@@ -168,30 +171,28 @@ def test_applying_the_difference_makes_equal(
 # -- the loop ------------------------------------------------------------------------------------
 
 
-def replicate(server: FakeServer, test: Callable[[Replicator], Any]) -> Any:
+@asynccontextmanager
+async def replicating(
+    server: FakeServer,
+) -> AsyncIterator[Replicator]:
     """Run the loop beside `test`."""
-
-    async def main() -> None:
-        locator = GatewayLocator("dc2", "dc1", random.Random(1))
-        locator.set_leader(True)
-        it = federation_state_replicator(server, locator, Metrics(), lambda: 1234.0, QUICK)
-        it.locator = locator  # type: ignore[attr-defined]
-        task = asyncio.create_task(it.run())
-        try:
-            await test(it)
-        finally:
-            task.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await task
-        assert not it.status.running
-
-    run_in_memory(main)
+    locator = GatewayLocator("dc2", "dc1", random.Random(1))
+    locator.set_leader(True)
+    it = federation_state_replicator(server, locator, Metrics(), lambda: 1234.0, QUICK)
+    it.locator = locator  # type: ignore[attr-defined]
+    task = asyncio.create_task(it.run())
+    try:
+        yield it
+    finally:
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+    assert not it.status.running
 
 
-def test_upserts_deletions_and_the_index() -> None:
+async def test_upserts_deletions_and_the_index() -> None:
     server = FakeServer(own={"dc9": state("dc9")})
-
-    async def test(it: Replicator) -> None:
+    async with replicating(server) as it:
         server.primary_has(5, state("dc1", gateway_node(LOCAL), index=5), state("dc2", index=3))
         await until(lambda: it.status.remote_index == 5)
         assert server.applied == [("upsert", "dc1"), ("upsert", "dc2"), ("delete", "dc9")]
@@ -204,13 +205,10 @@ def test_upserts_deletions_and_the_index() -> None:
         assert server.applied == [("upsert", "dc1"), ("delete", "dc2")]
         assert server.asked[:2] == [0, 5]
 
-    replicate(server, test)
 
-
-def test_an_index_that_moves_backwards_forces_a_full_sync() -> None:
+async def test_an_index_that_moves_backwards_forces_a_full_sync() -> None:
     server = FakeServer()
-
-    async def test(it: Replicator) -> None:
+    async with replicating(server) as it:
         server.primary_has(50, state("dc1", gateway_node(LOCAL), index=50))
         await until(lambda: it.status.remote_index == 50)
         server.primary_has(4, state("dc1", index=3), state("dc3", index=4))
@@ -218,13 +216,10 @@ def test_an_index_that_moves_backwards_forces_a_full_sync() -> None:
         assert sorted(server.own) == ["dc1", "dc3"]
         assert server.own["dc1"].mesh_gateways == []
 
-    replicate(server, test)
 
-
-def test_failures_count_and_reach_the_locator() -> None:
+async def test_failures_count_and_reach_the_locator() -> None:
     server = FakeServer(error=ProconsulError("no way"))
-
-    async def test(it: Replicator) -> None:
+    async with replicating(server) as it:
         locator: GatewayLocator = it.locator  # type: ignore[attr-defined]
         locator.update([], [gateway_node(LOCAL)])
         await until(lambda: it.status.failures_in_a_row >= 3)
@@ -238,8 +233,6 @@ def test_failures_count_and_reach_the_locator() -> None:
         assert (it.status.failures_in_a_row, it.status.last_error) == (0, "")
         assert it.status.failures >= 3
 
-    replicate(server, test)
-
 
 @pytest.mark.parametrize(
     ("reason", "said"),
@@ -252,23 +245,19 @@ def test_failures_count_and_reach_the_locator() -> None:
         ("No path to datacenter", "No path to datacenter"),
     ],
 )
-def test_a_failure_is_logged_once_and_names_the_token(
+async def test_a_failure_is_logged_once_and_names_the_token(
     reason: str, said: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     server = FakeServer(error=ProconsulError(reason))
-
-    async def test(it: Replicator) -> None:
+    async with replicating(server) as it:
         await until(lambda: it.status.failures_in_a_row >= 3)
-
-    replicate(server, test)
     told = [text for text in caplog.messages if text.startswith("replication error")]
     assert told == [f"replication error (will retry if still leader): {said}"]
 
 
-def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
+async def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
     server = FakeServer(apply_error=ProconsulError("not leader"))
-
-    async def test(it: Replicator) -> None:
+    async with replicating(server) as it:
         locator: GatewayLocator = it.locator  # type: ignore[attr-defined]
         locator.update([], [gateway_node(LOCAL)])
         server.primary_has(2, state("dc1", index=2))
@@ -277,8 +266,6 @@ def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
         assert it.status.lag == 1
         server.apply_error = None
         await until(lambda: "dc1" in server.own)
-
-    replicate(server, test)
 
 
 # -- anti-entropy --------------------------------------------------------------------------------
@@ -294,24 +281,23 @@ def test_order_and_outputs_of_checks_are_no_change() -> None:
     assert not are_same([one], [])
 
 
-def publish(server: FakeServer, test: Callable[[], Any]) -> None:
-    async def main() -> None:
-        it = FederationStateAntiEntropy(server, lambda: 1_700_000_000_000_000_000)
-        task = asyncio.create_task(it.run())
-        try:
-            await test()
-        finally:
-            task.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await task
+@asynccontextmanager
+async def publishing(
+    server: FakeServer,
+) -> AsyncIterator[None]:
+    it = FederationStateAntiEntropy(server, lambda: 1_700_000_000_000_000_000)
+    task = asyncio.create_task(it.run())
+    try:
+        yield
+    finally:
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
 
-    run_in_memory(main)
 
-
-def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> None:
+async def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> None:
     server = FakeServer(gateways=[gateway_node(LOCAL)])
-
-    async def test() -> None:
+    async with publishing(server):
         await until(lambda: server.sent)
         (request,) = server.sent
         assert (request.datacenter, request.op) == ("dc1", "upsert")
@@ -326,82 +312,65 @@ def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> None:
         await until(lambda: len(server.sent) == 2)
         assert len(server.sent[1].state.mesh_gateways or ()) == 2  # type: ignore[union-attr]
 
-    publish(server, test)
 
-
-def test_a_failed_publication_is_repeated_immediately_when_the_primary_appears(
+async def test_a_failed_publication_is_repeated_immediately_when_the_primary_appears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(rate, "RETRY_S_MIN", 60.0)
     monkeypatch.setattr(rate, "RETRY_S_MAX", 60.0)
     server = FakeServer(gateways=[gateway_node(LOCAL)], error=ProconsulError("no way"))
-
-    async def test() -> None:
+    async with publishing(server):
         await asyncio.sleep(0.01)
         assert server.sent == []
         server.error = None
         server.primary_appeared.fire()
         await until(lambda: server.sent)
 
-    publish(server, test)
 
-
-def test_the_primary_commits_its_own_itself_and_an_empty_one_too() -> None:
+async def test_the_primary_commits_its_own_itself_and_an_empty_one_too() -> None:
     server = FakeServer(datacenter="dc1")
-
-    async def test() -> None:
+    async with publishing(server):
         await until(lambda: server.applied)
         assert server.applied == [("upsert", "dc1")]
         server.changed.fire()
         await asyncio.sleep(0.01)
         assert len(server.applied) == 1
 
-    publish(server, test)
-
 
 # -- pruning and pacing --------------------------------------------------------------------------
 
 
-def test_pruning_drops_datacenters_that_left() -> None:
-    async def main() -> None:
-        server = FakeServer(
-            datacenter="dc1", own={n: state(n) for n in ("dc1", "dc2", "dc3")}, known={"dc1", "dc2"}
-        )
-        assert await prune(server) == ["dc3"]
-        assert sorted(server.own) == ["dc1", "dc2"]
-        server.known = {"dc1"}
-        server.apply_error = ProconsulError("not leader")
-        assert await prune(server) == ["dc2"]
-        assert sorted(server.own) == ["dc1", "dc2"], "kept, tried again next time"
-
-    run_in_memory(main)
+async def test_pruning_drops_datacenters_that_left() -> None:
+    server = FakeServer(
+        datacenter="dc1", own={n: state(n) for n in ("dc1", "dc2", "dc3")}, known={"dc1", "dc2"}
+    )
+    assert await prune(server) == ["dc3"]
+    assert sorted(server.own) == ["dc1", "dc2"]
+    server.known = {"dc1"}
+    server.apply_error = ProconsulError("not leader")
+    assert await prune(server) == ["dc2"]
+    assert sorted(server.own) == ["dc1", "dc2"], "kept, tried again next time"
 
 
-def test_pace_of_rounds() -> None:
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        limiter = RateLimiter(50.0, 3)
-        started = loop.time()
-        for _ in range(5):
-            await limiter.wait()
-        assert 0.035 < loop.time() - started < 0.5
-
-    run_in_memory(main)
+async def test_pace_of_rounds() -> None:
+    loop = asyncio.get_running_loop()
+    limiter = RateLimiter(50.0, 3)
+    started = loop.time()
+    for _ in range(5):
+        await limiter.wait()
+    assert 0.035 < loop.time() - started < 0.5
 
 
-def test_backoff_is_bounded_and_can_be_hurried() -> None:
-    async def main() -> None:
-        signal = Signal()
-        backoff = remote_backoff()
-        loop = asyncio.get_running_loop()
-        started = loop.time()
-        for _ in range(5):
-            await backoff.wait()
-        assert loop.time() - started < 0.5
-        assert await signal.wait(0.001) is False
-        waiting = asyncio.create_task(signal.wait(60))
-        await asyncio.sleep(0)
-        signal.fire()
-        assert await waiting is True
-
-    run_in_memory(main)
+async def test_backoff_is_bounded_and_can_be_hurried() -> None:
+    signal = Signal()
+    backoff = remote_backoff()
+    loop = asyncio.get_running_loop()
+    started = loop.time()
+    for _ in range(5):
+        await backoff.wait()
+    assert loop.time() - started < 0.5
+    assert await signal.wait(0.001) is False
+    waiting = asyncio.create_task(signal.wait(60))
+    await asyncio.sleep(0)
+    signal.fire()
+    assert await waiting is True

@@ -18,7 +18,7 @@ from proconsul.federation.status.overview.client import ProbeClient
 from proconsul.federation.status.overview.timeline import Timeline, collect
 from proconsul.rpc import methods
 from proconsul.testing.waiting import until
-from tests.support.promotion_support import MASTER, Federation, federation, on_a_loop
+from tests.support.promotion_support import MASTER, Federation, federation
 
 
 @pytest.fixture(autouse=True)
@@ -49,7 +49,6 @@ async def is_saved(path: Path, text: str) -> None:
     await until(lambda: path.exists() and text in path.read_text())
 
 
-@on_a_loop
 async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as running:
         running.replication_tokens["dc1"] = ""
@@ -83,7 +82,6 @@ async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_pa
                 )
 
 
-@on_a_loop
 async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_write_nothing(
     tmp_path: Path,
 ) -> None:
@@ -110,7 +108,6 @@ async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_writ
     )
 
 
-@on_a_loop
 async def test_a_gateway_whose_id_is_not_utf8_does_not_stop_the_history(tmp_path: Path) -> None:
     gateway = NodeService(kind="mesh-gateway", id="odd\udcff", service="web", port=1)
     async with federation(tmp_path, 1) as running:
@@ -121,7 +118,6 @@ async def test_a_gateway_whose_id_is_not_utf8_does_not_stop_the_history(tmp_path
         assert "n/odd\ufffd" in {event.subject for event in (await timeline(running)).events}
 
 
-@on_a_loop
 async def test_a_damaged_file_and_a_failed_write_are_only_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -36,10 +36,12 @@ from tests.support.federation_support import (
     closed_port,
     contexts,
     gateway_node,
-    run,
     soon,
     state,
 )
+
+pytestmark = pytest.mark.deadline(60)
+
 
 Address = tuple[str, int]
 
@@ -190,77 +192,65 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status_probe, "PROBE_S", 3.0)
 
 
-def test_a_healthy_federation(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            row = await w.row()
-            assert row["Reachable"] is True
-            assert row["Leader"] == "10.0.0.1:8300"
-            assert row["RoundTripMS"] > 0
-            assert "Hop" not in row
-            (server,) = row["Servers"]
-            assert server["Reachable"] is True
-            assert server["RoundTripMS"] > 0
-            (gateway,) = row["Gateways"]
-            assert gateway["Source"] == "catalog"
-            assert gateway["Reachable"] is True
-            assert gateway["LastDial"] == "ok"
-            assert row["FederationState"]["UsableGateways"] == 1
-            assert "RemoteGateways" not in row
-
-    run(main)
+async def test_a_healthy_federation(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        row = await w.row()
+        assert row["Reachable"] is True
+        assert row["Leader"] == "10.0.0.1:8300"
+        assert row["RoundTripMS"] > 0
+        assert "Hop" not in row
+        (server,) = row["Servers"]
+        assert server["Reachable"] is True
+        assert server["RoundTripMS"] > 0
+        (gateway,) = row["Gateways"]
+        assert gateway["Source"] == "catalog"
+        assert gateway["Reachable"] is True
+        assert gateway["LastDial"] == "ok"
+        assert row["FederationState"]["UsableGateways"] == 1
+        assert "RemoteGateways" not in row
 
 
-def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            gone = [
-                WanServer("s1", f"dc{n}", ("192.0.2.1", 8300), s)
-                for n, s in ((3, "left"), (4, "failed"))
-            ]
-            w.looker.members = [*w.looker.members, *gone]
-            report = await gather(w.looker, soon(50))
-            assert [row["Datacenter"] for row in report["Datacenters"]] == ["dc1", "dc2", "dc4"]
-
-    run(main)
+async def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        gone = [
+            WanServer("s1", f"dc{n}", ("192.0.2.1", 8300), s)
+            for n, s in ((3, "left"), (4, "failed"))
+        ]
+        w.looker.members = [*w.looker.members, *gone]
+        report = await gather(w.looker, soon(50))
+        assert [row["Datacenter"] for row in report["Datacenters"]] == ["dc1", "dc2", "dc4"]
 
 
-def test_local_gateway_down(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.looker.locator.update([], [gateway_node(closed_port())])
-            row = await w.row()
-            assert (row["Reachable"], row["Hop"], row["Cause"]) == (
-                False,
-                "dial",
-                "gateway-refused",
-            )
-            assert row["Gateways"][0]["LastDial"] == "failed"
-            assert "connection refused" in row["Reason"]
-            assert "start the gateway" in row["Remedy"]
-
-    run(main)
+async def test_local_gateway_down(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.looker.locator.update([], [gateway_node(closed_port())])
+        row = await w.row()
+        assert (row["Reachable"], row["Hop"], row["Cause"]) == (
+            False,
+            "dial",
+            "gateway-refused",
+        )
+        assert row["Gateways"][0]["LastDial"] == "failed"
+        assert "connection refused" in row["Reason"]
+        assert "start the gateway" in row["Remedy"]
 
 
-def test_remedies_name_the_units_and_commands_of_setup_if_the_ca_is_managed(
+async def test_remedies_name_the_units_and_commands_of_setup_if_the_ca_is_managed(
     authority: TestAuthority,
 ) -> None:
-    async def main() -> None:
-        async with world(authority, theirs=authority.server("other", "dc2")) as w:
-            w.looker.has_managed_ca = True
-            remedy = (await w.row())["Remedy"]
-            assert "`proconsul federation invite dc2 -uses 1`" in remedy
-            assert "cert_file" not in remedy
-        async with world(authority, remote_at=closed_port()) as w:
-            w.looker.has_managed_ca = True
-            remedy = (await w.row())["Remedy"]
-            assert "`systemctl restart proconsul-gateway`" in remedy
-            assert "connect envoy" not in remedy
-
-    run(main)
+    async with world(authority, theirs=authority.server("other", "dc2")) as w:
+        w.looker.has_managed_ca = True
+        remedy = (await w.row())["Remedy"]
+        assert "`proconsul federation invite dc2 -uses 1`" in remedy
+        assert "cert_file" not in remedy
+    async with world(authority, remote_at=closed_port()) as w:
+        w.looker.has_managed_ca = True
+        remedy = (await w.row())["Remedy"]
+        assert "`systemctl restart proconsul-gateway`" in remedy
+        assert "connect envoy" not in remedy
 
 
-def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
+async def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wrong = ("192.0.2.99", 8443)
@@ -269,319 +259,247 @@ def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
         return None if node == banner_node_at(*wrong) else Banner.READY
 
     monkeypatch.setattr(status_probe.FederationProber, "_banner", banner)
-
-    async def main() -> None:
-        async with world(authority) as w:
-            rows = [
-                gateway_node(("10.9.9.9", 1), at, datacenter="dc2") for at in (w.remote_at, wrong)
-            ]
-            w.looker.known_states = [state("dc2", *rows)]
-            assert not (await w.row())["Warnings"], "Consul's gateways have no banner"
-            w.looker.members[1] = WanServer(
-                "s1", "dc2", ("10.0.0.1", 8300), "alive", is_proconsul=True
-            )
-            row = await w.row()
-            assert row["Reachable"]
-            assert " at 192.0.2.99:8443. " in row["Warnings"][0]["Reason"]
-            w.looker.fails_with = TimeoutError()
-            assert "wrong-wan-address" in (await w.row())["Suspects"]
-
-    run(main)
+    async with world(authority) as w:
+        rows = [gateway_node(("10.9.9.9", 1), at, datacenter="dc2") for at in (w.remote_at, wrong)]
+        w.looker.known_states = [state("dc2", *rows)]
+        assert not (await w.row())["Warnings"], "Consul's gateways have no banner"
+        w.looker.members[1] = WanServer("s1", "dc2", ("10.0.0.1", 8300), "alive", is_proconsul=True)
+        row = await w.row()
+        assert row["Reachable"]
+        assert " at 192.0.2.99:8443. " in row["Warnings"][0]["Reason"]
+        w.looker.fails_with = TimeoutError()
+        assert "wrong-wan-address" in (await w.row())["Suspects"]
 
 
-def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            delays_s = [0, 60]
+async def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        delays_s = [0, 60]
 
-            async def connect(*arguments: Any) -> Any:
-                await asyncio.sleep(delays_s.pop())
-                return await w.looker.connect(*arguments)
+        async def connect(*arguments: Any) -> Any:
+            await asyncio.sleep(delays_s.pop())
+            return await w.looker.connect(*arguments)
 
-            prober = status_probe.FederationProber(
-                "consul", w.looker.dialer, connect, soon(50), lambda _: False
-            )
-            assert (await prober.ping_through(w.looker.locator.known("dc2")[0], "dc2")).is_ok
-
-    run(main)
+        prober = status_probe.FederationProber(
+            "consul", w.looker.dialer, connect, soon(50), lambda _: False
+        )
+        assert (await prober.ping_through(w.looker.locator.known("dc2")[0], "dc2")).is_ok
 
 
-def test_local_gateway_up_but_without_any_route(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.local.routes = {}
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("SNI", "gateway-routes-nothing")
-            assert "own datacenter" in row["Reason"]
-
-    run(main)
+async def test_local_gateway_up_but_without_any_route(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.local.routes = {}
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("SNI", "gateway-routes-nothing")
+        assert "own datacenter" in row["Reason"]
 
 
 @pytest.mark.usefixtures("quick")
 @pytest.mark.slow
-def test_local_gateway_hangs(authority: TestAuthority) -> None:
+async def test_local_gateway_hangs(authority: TestAuthority) -> None:
     """Its host accepts connections for it. That is no matter of routes."""
-
-    async def main() -> None:
-        async with world(authority) as w:
-            w.local.swallow = True
-            for datacenter in ("dc2", "dc1"):
-                row = await w.row(datacenter)
-                (gateway,) = row["Gateways"]
-                assert gateway["Cause"] == "gateway-silent"
-                assert "accepts connections, but answers none" in gateway["Reason"]
-                assert "restart it" in gateway["Remedy"]
-            row = await w.row()
-            assert row["Cause"] == "gateway-silent"
-
-    run(main)
+    async with world(authority) as w:
+        w.local.swallow = True
+        for datacenter in ("dc2", "dc1"):
+            row = await w.row(datacenter)
+            (gateway,) = row["Gateways"]
+            assert gateway["Cause"] == "gateway-silent"
+            assert "accepts connections, but answers none" in gateway["Reason"]
+            assert "restart it" in gateway["Remedy"]
+        row = await w.row()
+        assert row["Cause"] == "gateway-silent"
 
 
-def test_local_gateway_does_not_route_the_name(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            del w.local.routes["server.dc2.consul"], w.local.routes["s1.server.dc2.consul"]
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("SNI", "gateway-lacks-route")
-            assert row["RemoteGateways"][0]["Reachable"] is True
-
-    run(main)
+async def test_local_gateway_does_not_route_the_name(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        del w.local.routes["server.dc2.consul"], w.local.routes["s1.server.dc2.consul"]
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("SNI", "gateway-lacks-route")
+        assert row["RemoteGateways"][0]["Reachable"] is True
 
 
-def test_no_gateway_of_the_other_datacenter_is_known(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            del w.local.routes["server.dc2.consul"], w.local.routes["s1.server.dc2.consul"]
-            w.looker.known_states = []
-            w.looker.__post_init__()  # a locator that never knew one
-            row = await w.row()
-            assert row["Cause"] == "gateway-lacks-route"
-            assert "no gateway of dc2 is known" in row["Reason"]
-            assert row["FederationState"] is None
-
-    run(main)
+async def test_no_gateway_of_the_other_datacenter_is_known(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        del w.local.routes["server.dc2.consul"], w.local.routes["s1.server.dc2.consul"]
+        w.looker.known_states = []
+        w.looker.__post_init__()  # a locator that never knew one
+        row = await w.row()
+        assert row["Cause"] == "gateway-lacks-route"
+        assert "no gateway of dc2 is known" in row["Reason"]
+        assert row["FederationState"] is None
 
 
-def test_remote_gateway_refuses(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority, remote_at=closed_port()) as w:
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("SNI", "remote-gateway-unreachable")
-            assert row["Part"] == "gateway"
-            assert "connection refused" in row["Reason"]
-            assert row["RemoteGateways"][0]["Hop"] == "dial"
-
-    run(main)
+async def test_remote_gateway_refuses(authority: TestAuthority) -> None:
+    async with world(authority, remote_at=closed_port()) as w:
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("SNI", "remote-gateway-unreachable")
+        assert row["Part"] == "gateway"
+        assert "connection refused" in row["Reason"]
+        assert row["RemoteGateways"][0]["Hop"] == "dial"
 
 
 @pytest.mark.usefixtures("quick")
-def test_remote_servers_hang(authority: TestAuthority) -> None:
+async def test_remote_servers_hang(authority: TestAuthority) -> None:
     """Their gateway accepts connections, which then get no answer."""
-
-    async def main() -> None:
-        async with world(authority) as w:
-            w.remote.swallow = True
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
-            assert "timed out" in row["Reason"]
-
-    run(main)
+    async with world(authority) as w:
+        w.remote.swallow = True
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
+        assert "timed out" in row["Reason"]
 
 
-def test_servers_that_are_known_to_hang_are_not_waited_for_again(
+async def test_servers_that_are_known_to_hang_are_not_waited_for_again(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status_probe, "SILENT_S", 2.5)
-
-    async def main() -> None:
-        async with world(authority) as w:
-            w.remote.swallow = True
-            w.looker.silent = "dc2"
-            w.looker.fails_with = TransportError("skipped", safe_to_retry=True)
-            loop = asyncio.get_running_loop()
-            started = loop.time()
-            row = await w.row()
-            assert loop.time() - started < status_probe.PROBE_S
-            assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
-
-    run(main)
+    async with world(authority) as w:
+        w.remote.swallow = True
+        w.looker.silent = "dc2"
+        w.looker.fails_with = TransportError("skipped", safe_to_retry=True)
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+        row = await w.row()
+        assert loop.time() - started < status_probe.PROBE_S
+        assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
 
 
-def test_all_remote_servers_down(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.remote.routes = dict.fromkeys(w.remote.routes, closed_port())
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
-            assert "listens" in row["Reason"]
-
-    run(main)
+async def test_all_remote_servers_down(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.remote.routes = dict.fromkeys(w.remote.routes, closed_port())
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
+        assert "listens" in row["Reason"]
 
 
-def test_one_remote_server_down_leaves_the_datacenter_reachable(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.looker.members.append(WanServer("s2", "dc2", ("10.0.0.2", 8300), "failed"))
-            w.local.routes["s2.server.dc2.consul"] = w.remote_at
-            row = await w.row()
-            assert row["Reachable"] is True
-            assert (row["AliveServers"], row["FailedServers"]) == (1, 1)
-            down = row["Servers"][1]
-            assert (down["Node"], down["Status"], down["Cause"]) == ("s2", "failed", "server-down")
-
-    run(main)
-
-
-def test_certificate_without_the_nodes_name(authority: TestAuthority) -> None:
-    async def main() -> None:
-        theirs = authority.issue("plain", ("server.dc2.consul", "localhost"))
-        async with world(authority, theirs=theirs) as w:
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-lacks-name")
-            assert row["NeededName"] == "s1.server.dc2.consul"
-            assert row["OfferedNames"] == ["server.dc2.consul", "localhost"]
-            assert row["Gateways"][0]["Reachable"] is True
-
-    run(main)
+async def test_one_remote_server_down_leaves_the_datacenter_reachable(
+    authority: TestAuthority,
+) -> None:
+    async with world(authority) as w:
+        w.looker.members.append(WanServer("s2", "dc2", ("10.0.0.2", 8300), "failed"))
+        w.local.routes["s2.server.dc2.consul"] = w.remote_at
+        row = await w.row()
+        assert row["Reachable"] is True
+        assert (row["AliveServers"], row["FailedServers"]) == (1, 1)
+        down = row["Servers"][1]
+        assert (down["Node"], down["Status"], down["Cause"]) == ("s2", "failed", "server-down")
 
 
-def test_certificate_of_another_authority(authority: TestAuthority, tmp_path: Path) -> None:
-    async def main() -> None:
-        other = TestAuthority(tmp_path, "other")
-        async with world(authority, theirs=other.server("s1", "dc2")) as w:
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-of-unknown-authority")
-
-    run(main)
-
-
-def test_expired_certificate_of_the_peer(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority, theirs=authority.server("s1", "dc2", expired=True)) as w:
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-expired")
-            assert "clock" in row["Remedy"]
-
-    run(main)
+async def test_certificate_without_the_nodes_name(authority: TestAuthority) -> None:
+    theirs = authority.issue("plain", ("server.dc2.consul", "localhost"))
+    async with world(authority, theirs=theirs) as w:
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-lacks-name")
+        assert row["NeededName"] == "s1.server.dc2.consul"
+        assert row["OfferedNames"] == ["server.dc2.consul", "localhost"]
+        assert row["Gateways"][0]["Reachable"] is True
 
 
-def test_our_own_certificate_is_expired(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority, ours=authority.server("s1", "dc1", expired=True)) as w:
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("TLS", "our-certificate-expired")
-
-    run(main)
+async def test_certificate_of_another_authority(authority: TestAuthority, tmp_path: Path) -> None:
+    other = TestAuthority(tmp_path, "other")
+    async with world(authority, theirs=other.server("s1", "dc2")) as w:
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-of-unknown-authority")
 
 
-def test_our_own_certificate_is_of_an_authority_unknown_there(
+async def test_expired_certificate_of_the_peer(authority: TestAuthority) -> None:
+    async with world(authority, theirs=authority.server("s1", "dc2", expired=True)) as w:
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-expired")
+        assert "clock" in row["Remedy"]
+
+
+async def test_our_own_certificate_is_expired(authority: TestAuthority) -> None:
+    async with world(authority, ours=authority.server("s1", "dc1", expired=True)) as w:
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("TLS", "our-certificate-expired")
+
+
+async def test_our_own_certificate_is_of_an_authority_unknown_there(
     authority: TestAuthority, tmp_path: Path
 ) -> None:
-    async def main() -> None:
-        alien = TestAuthority(tmp_path, "alien").server("s1", "dc1")
-        ours = CertificateFiles(authority.ca_file, alien.certificate, alien.key)
-        async with world(authority, ours=ours) as w:
-            row = await w.row()
-            assert row["Hop"] == "TLS"
-            assert row["Cause"] == "our-certificate-of-unknown-authority"
-
-    run(main)
+    alien = TestAuthority(tmp_path, "alien").server("s1", "dc1")
+    ours = CertificateFiles(authority.ca_file, alien.certificate, alien.key)
+    async with world(authority, ours=ours) as w:
+        row = await w.row()
+        assert row["Hop"] == "TLS"
+        assert row["Cause"] == "our-certificate-of-unknown-authority"
 
 
-def test_no_gateway_at_all(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.looker.locals_ = []
-            w.looker.__post_init__()  # a locator that never knew one
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("no gateway known", "no-gateway")
-
-    run(main)
+async def test_no_gateway_at_all(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.looker.locals_ = []
+        w.looker.__post_init__()  # a locator that never knew one
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("no gateway known", "no-gateway")
 
 
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("swallows", [False, True], ids=["dead", "blackholed"])
 @pytest.mark.slow
-def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_it_is_deregistered(
+async def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_it_is_deregistered(
     authority: TestAuthority, swallows: bool
 ) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.local.swallow = swallows
-            at = w.local_at if swallows else closed_port()
-            dead = gateway_node(at, status="critical", output="dead")
-            causes = []
-            for registered in ([gateway_node(at)], [dead], []):
-                w.looker.locals_ = registered
-                w.looker.locator.update(w.looker.known_states, registered)
-                row = await w.row()
-                causes.append((row["Hop"], row["Cause"]))
-                assert row["Servers"][0]["Cause"] == row["Cause"]
-                if registered == [dead]:
-                    own = await w.row("dc1")
-                    assert own["UnusableGateways"][0]["Reason"] == "critical check 'alive': dead"
-                    assert f"registered: 127.0.0.1:{at[1]}" in row["Reason"]
-            assert "not registered any more" in row["Reason"]
-            expected = ("TLS", "gateway-silent") if swallows else ("dial", "gateway-refused")
-            assert causes == [expected] * 3
-
-    run(main)
-
-
-def test_a_gateway_that_answers_although_its_check_fails(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            sick = gateway_node(w.local_at, status="critical", output="dead")
-            w.looker.locals_ = [sick]
-            w.looker.locator.update(w.looker.known_states, [sick])
+    async with world(authority) as w:
+        w.local.swallow = swallows
+        at = w.local_at if swallows else closed_port()
+        dead = gateway_node(at, status="critical", output="dead")
+        causes = []
+        for registered in ([gateway_node(at)], [dead], []):
+            w.looker.locals_ = registered
+            w.looker.locator.update(w.looker.known_states, registered)
             row = await w.row()
-            assert row["Cause"] == "no-gateway"
-            assert "answers when asked directly" in row["Reason"]
-            assert "its Envoy runs, so correct its check" in row["Remedy"]
-            report = await gather(w.looker, soon(50))
-            text = "\n".join(render(report))
-            assert text.count(" 0 of 1 used ") == 2
-            assert text.count(" answers, but is not used ") == 2
-            assert "is not used: critical check 'alive': dead" in text
-            assert " work" not in text
-            assert "start" not in text
-
-    run(main)
+            causes.append((row["Hop"], row["Cause"]))
+            assert row["Servers"][0]["Cause"] == row["Cause"]
+            if registered == [dead]:
+                own = await w.row("dc1")
+                assert own["UnusableGateways"][0]["Reason"] == "critical check 'alive': dead"
+                assert f"registered: 127.0.0.1:{at[1]}" in row["Reason"]
+        assert "not registered any more" in row["Reason"]
+        expected = ("TLS", "gateway-silent") if swallows else ("dial", "gateway-refused")
+        assert causes == [expected] * 3
 
 
-def test_the_cause_of_a_dead_remote_gateway_stays_too(authority: TestAuthority) -> None:
-    async def main() -> None:
-        at = closed_port()
-        async with world(authority, remote_at=at) as w:
-            dead = gateway_node(("10.9.9.9", 1), at, datacenter="dc2", status="critical")
-            for known in (w.looker.known_states, [state("dc2", dead)], [state("dc2")]):
-                w.looker.known_states = known
-                w.looker.locator.update(known, w.looker.locals_)
-                row = await w.row()
-                assert (row["Hop"], row["Cause"]) == ("SNI", "remote-gateway-unreachable")
-            assert "not registered any more" in row["Reason"]
+async def test_a_gateway_that_answers_although_its_check_fails(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        sick = gateway_node(w.local_at, status="critical", output="dead")
+        w.looker.locals_ = [sick]
+        w.looker.locator.update(w.looker.known_states, [sick])
+        row = await w.row()
+        assert row["Cause"] == "no-gateway"
+        assert "answers when asked directly" in row["Reason"]
+        assert "its Envoy runs, so correct its check" in row["Remedy"]
+        report = await gather(w.looker, soon(50))
+        text = "\n".join(render(report))
+        assert text.count(" 0 of 1 used ") == 2
+        assert text.count(" answers, but is not used ") == 2
+        assert "is not used: critical check 'alive': dead" in text
+        assert " work" not in text
+        assert "start" not in text
 
-    run(main)
 
-
-def test_datacenter_without_members(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.looker.members = w.looker.members[:1]
+async def test_the_cause_of_a_dead_remote_gateway_stays_too(authority: TestAuthority) -> None:
+    at = closed_port()
+    async with world(authority, remote_at=at) as w:
+        dead = gateway_node(("10.9.9.9", 1), at, datacenter="dc2", status="critical")
+        for known in (w.looker.known_states, [state("dc2", dead)], [state("dc2")]):
+            w.looker.known_states = known
+            w.looker.locator.update(known, w.looker.locals_)
             row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("unknown datacenter", "unknown-datacenter")
+            assert (row["Hop"], row["Cause"]) == ("SNI", "remote-gateway-unreachable")
+        assert "not registered any more" in row["Reason"]
 
-    run(main)
+
+async def test_datacenter_without_members(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.looker.members = w.looker.members[:1]
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("unknown datacenter", "unknown-datacenter")
 
 
-def test_denied_by_acl(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.looker.fails_with = PermissionDeniedError()
-            row = await w.row()
-            assert (row["Hop"], row["Cause"]) == ("ACL", "acl")
-
-    run(main)
+async def test_denied_by_acl(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.looker.fails_with = PermissionDeniedError()
+        row = await w.row()
+        assert (row["Hop"], row["Cause"]) == ("ACL", "acl")
 
 
 @pytest.mark.parametrize(
@@ -594,53 +512,44 @@ def test_denied_by_acl(authority: TestAuthority) -> None:
         (True, "No cluster leader", "", "", ""),
     ],
 )
-def test_permissions_of_a_secondary_in_the_primary(
+async def test_permissions_of_a_secondary_in_the_primary(
     authority: TestAuthority, has_token: bool, reads: str, publishes: str, reason: str, remedy: str
 ) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            looker = w.looker
-            looker.primary_datacenter = "dc2"
-            looker.has_replication_token, looker.publishing_error = has_token, publishes
-            looker.read_fails_with = ProconsulError(reads) if reads else None
-            row = await w.row()
-            assert row["Reachable"] is not bool(reason)
-            if reason:
-                assert (row["Hop"], row["Cause"]) == ("ACL", "acl")
-                assert reason in row["Reason"]
-                assert remedy in row["Remedy"]
-            looker.primary_datacenter = "dc1"
-            assert (await w.row())["Reachable"] is True, "a primary needs no permissions"
-
-    run(main)
+    async with world(authority) as w:
+        looker = w.looker
+        looker.primary_datacenter = "dc2"
+        looker.has_replication_token, looker.publishing_error = has_token, publishes
+        looker.read_fails_with = ProconsulError(reads) if reads else None
+        row = await w.row()
+        assert row["Reachable"] is not bool(reason)
+        if reason:
+            assert (row["Hop"], row["Cause"]) == ("ACL", "acl")
+            assert reason in row["Reason"]
+            assert remedy in row["Remedy"]
+        looker.primary_datacenter = "dc1"
+        assert (await w.row())["Reachable"] is True, "a primary needs no permissions"
 
 
-def test_replication_in_the_report(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.looker.replication = ReplicationStatus(
-                running=True, last_success=1.0, last_error="rpc error: Permission denied", lag=2
-            )
-            report = await gather(w.looker, soon(50))
-            found = report["Replication"]
-            assert found["LastSuccess"] == "1970-01-01T00:00:01Z"
-            assert found["LastFailure"] is None
-            assert "replication token" in found["Remedy"]
-            assert found["LagStates"] == 2
-            assert report["Healthy"] is True
-
-    run(main)
+async def test_replication_in_the_report(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.looker.replication = ReplicationStatus(
+            running=True, last_success=1.0, last_error="rpc error: Permission denied", lag=2
+        )
+        report = await gather(w.looker, soon(50))
+        found = report["Replication"]
+        assert found["LastSuccess"] == "1970-01-01T00:00:01Z"
+        assert found["LastFailure"] is None
+        assert "replication token" in found["Remedy"]
+        assert found["LagStates"] == 2
+        assert report["Healthy"] is True
 
 
 @pytest.mark.usefixtures("quick")
-def test_everything_silent_still_ends_in_time(authority: TestAuthority) -> None:
-    async def main() -> None:
-        async with world(authority) as w:
-            w.local.swallow = w.remote.swallow = True
-            loop = asyncio.get_running_loop()
-            started = loop.time()
-            row = await w.row()
-            assert loop.time() - started < 30, "the probes ended it, and no later limit"
-            assert row["Cause"] == "gateway-silent"
-
-    run(main)
+async def test_everything_silent_still_ends_in_time(authority: TestAuthority) -> None:
+    async with world(authority) as w:
+        w.local.swallow = w.remote.swallow = True
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+        row = await w.row()
+        assert loop.time() - started < 30, "the probes ended it, and no later limit"
+        assert row["Cause"] == "gateway-silent"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+import pytest
+
 from proconsul.federation.transport.joining import WAITING_MAX, Greeter
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 
 
@@ -26,31 +27,26 @@ class Joins:
         return 1
 
 
-def test_each_is_greeted_once_and_a_failure_does_not_end_it() -> None:
-    async def test() -> None:
-        joins = Joins()
-        greeter = Greeter(joins)
-        for name in ("s1", "s2", "s1", "s3"):
-            greeter.missed(f"{name}.dc2/10.0.0.1:8302")
-        task = asyncio.create_task(greeter.run())
-        await asyncio.wait_for(joins.third.wait(), 5)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-        assert [address.partition(".")[0] for address in joins.seen] == ["s1", "s2", "s3"]
-
-    asyncio.run(test())
+async def test_each_is_greeted_once_and_a_failure_does_not_end_it() -> None:
+    joins = Joins()
+    greeter = Greeter(joins)
+    for name in ("s1", "s2", "s1", "s3"):
+        greeter.missed(f"{name}.dc2/10.0.0.1:8302")
+    task = asyncio.create_task(greeter.run())
+    await asyncio.wait_for(joins.third.wait(), 5)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+    assert [address.partition(".")[0] for address in joins.seen] == ["s1", "s2", "s3"]
 
 
-def test_only_so_many_wait() -> None:
-    async def test() -> None:
-        joins = Joins()
-        greeter = Greeter(joins)
-        for number in range(2 * WAITING_MAX):
-            greeter.missed(f"s{number}")
-        task = asyncio.create_task(greeter.run())
-        await asyncio.sleep(60)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-        assert len(joins.seen) == WAITING_MAX
-
-    virtual_time.run(test())
+@pytest.mark.virtual_time
+async def test_only_so_many_wait() -> None:
+    joins = Joins()
+    greeter = Greeter(joins)
+    for number in range(2 * WAITING_MAX):
+        greeter.missed(f"s{number}")
+    task = asyncio.create_task(greeter.run())
+    await asyncio.sleep(60)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+    assert len(joins.seen) == WAITING_MAX

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,7 +25,10 @@ from proconsul.federation.transport.names import (
 )
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from tests.support.federation_support import gateway_node, run_in_memory
+from tests.support.federation_support import gateway_node
+
+pytestmark = pytest.mark.virtual_time(deadline_s=20)
+
 
 Address = tuple[str, int]
 
@@ -60,16 +64,13 @@ def test_what_the_wan_pool_lacks() -> None:
     assert missing(lan, {"s1.dc1", "s2.dc1"}, "dc1") == []
 
 
-def test_one_failed_join_does_not_keep_the_others() -> None:
-    async def main() -> None:
-        async def join(addresses: Sequence[str]) -> int:
-            if addresses == ["bad"]:
-                raise ProconsulError("no")
-            return len(addresses)
+async def test_one_failed_join_does_not_keep_the_others() -> None:
+    async def join(addresses: Sequence[str]) -> int:
+        if addresses == ["bad"]:
+            raise ProconsulError("no")
+        return len(addresses)
 
-        assert await flood_join(["a", "bad", "b"], join) == 2
-
-    run_in_memory(main)
+    assert await flood_join(["a", "bad", "b"], join) == 2
 
 
 # -- retry join ----------------------------------------------------------------------------------
@@ -90,48 +91,43 @@ class FakeResolver:
         return await self.join_addresses(entries)  # type: ignore[return-value]
 
 
-def test_retry_join_until_it_works() -> None:
-    async def main() -> None:
-        resolver = FakeResolver({})
-        joined: list[Sequence[str]] = []
+async def test_retry_join_until_it_works() -> None:
+    resolver = FakeResolver({})
+    joined: list[Sequence[str]] = []
 
-        async def join(addresses: Sequence[str]) -> int:
-            joined.append(addresses)
-            if len(joined) < 3:
-                raise ProconsulError("refused")
-            return 1
+    async def join(addresses: Sequence[str]) -> int:
+        joined.append(addresses)
+        if len(joined) < 3:
+            raise ProconsulError("refused")
+        return 1
 
-        task = asyncio.create_task(retry_join("LAN", ["name"], join, resolver, interval_s=0.001))
-        await until(lambda: resolver.calls > 2)
-        resolver.found = {"name": ["10.0.0.1"]}
-        await task
-        assert joined == [["10.0.0.1"]] * 3
-
-    run_in_memory(main)
+    task = asyncio.create_task(retry_join("LAN", ["name"], join, resolver, interval_s=0.001))
+    await until(lambda: resolver.calls > 2)
+    resolver.found = {"name": ["10.0.0.1"]}
+    await task
+    assert joined == [["10.0.0.1"]] * 3
 
 
-def test_retry_join_gives_up_after_its_attempts() -> None:
-    async def main() -> None:
-        resolver = FakeResolver({})
+async def test_retry_join_gives_up_after_its_attempts() -> None:
+    resolver = FakeResolver({})
 
-        async def join(addresses: Sequence[str]) -> int:
-            raise AssertionError(addresses)
+    async def join(addresses: Sequence[str]) -> int:
+        raise AssertionError(addresses)
 
-        with pytest.raises(RetryJoinError, match="max join WAN retry exhausted, exiting"):
-            await retry_join("WAN", ["x"], join, resolver, interval_s=0.001, attempts_max=2)
-        assert resolver.calls == 3
-        await retry_join("WAN", [], join, resolver, interval_s=0.001)
-
-    run_in_memory(main)
+    with pytest.raises(RetryJoinError, match="max join WAN retry exhausted, exiting"):
+        await retry_join("WAN", ["x"], join, resolver, interval_s=0.001, attempts_max=2)
+    assert resolver.calls == 3
+    await retry_join("WAN", [], join, resolver, interval_s=0.001)
 
 
-def test_the_first_retries_come_soon_unless_they_are_counted(
+@pytest.mark.virtual_time
+async def test_the_first_retries_come_soon_unless_they_are_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def join(_addresses: Sequence[str]) -> int:
         raise ProconsulError("refused")
 
-    def waits(interval_s: float, **bounds: int) -> list[float]:
+    async def waits(interval_s: float, **bounds: int) -> list[float]:
         waited: list[float] = []
 
         async def sleep(delay: float) -> None:
@@ -142,13 +138,11 @@ def test_the_first_retries_come_soon_unless_they_are_counted(
         monkeypatch.setattr("asyncio.sleep", sleep)
         resolver = FakeResolver({"name": ["10.0.0.1"]})
         with pytest.raises((asyncio.CancelledError, RetryJoinError)):
-            run_in_memory(
-                lambda: retry_join("LAN", ["name"], join, resolver, interval_s=interval_s, **bounds)
-            )
+            await retry_join("LAN", ["name"], join, resolver, interval_s=interval_s, **bounds)
         return waited
 
-    assert waits(5.0) == [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]
-    assert waits(5.0, attempts_max=2) == [5.0, 5.0]
+    assert await waits(5.0) == [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]
+    assert await waits(5.0, attempts_max=2) == [5.0, 5.0]
 
 
 # -- the WAN's joiner ----------------------------------------------------------------------------
@@ -170,20 +164,19 @@ class Joins:
         return 1
 
 
-def join_wan(
-    wanted: Callable[[], Sequence[str]], joins: Joins, test: Callable[[Signal], Any]
-) -> None:
-    async def main() -> None:
-        changed = Signal()
-        task = asyncio.create_task(WanJoiner(wanted, joins.join, changed).run())
-        try:
-            await test(changed)
-        finally:
-            task.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await task
-
-    run_in_memory(main)
+@asynccontextmanager
+async def joining_wan(
+    wanted: Callable[[], Sequence[str]],
+    joins: Joins,
+) -> AsyncIterator[Signal]:
+    changed = Signal()
+    task = asyncio.create_task(WanJoiner(wanted, joins.join, changed).run())
+    try:
+        yield changed
+    finally:
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
 
 
 @pytest.fixture
@@ -201,10 +194,9 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("slow")
-def test_changed_gateways_cut_the_wait_short() -> None:
+async def test_changed_gateways_cut_the_wait_short() -> None:
     joins = Joins({"dc1", "dc3"})
-
-    async def test(changed: Signal) -> None:
+    async with joining_wan(lambda: ["dc1", "dc3"], joins) as changed:
         await until(lambda: len(joins.tried) == 2)
         await asyncio.sleep(0.01)
         assert joins.tried == ["dc1", "dc3"]
@@ -212,15 +204,12 @@ def test_changed_gateways_cut_the_wait_short() -> None:
         changed.fire()
         await until(lambda: len(joins.tried) == 4)
 
-    join_wan(lambda: ["dc1", "dc3"], joins, test)
-
 
 @pytest.mark.usefixtures("quick")
-def test_a_lost_primary_is_joined_again() -> None:
+async def test_a_lost_primary_is_joined_again() -> None:
     wanted = ["dc1"]
     joins = Joins({"dc1"})
-
-    async def test(_changed: Signal) -> None:
+    async with joining_wan(lambda: list(wanted), joins):
         await until(lambda: len(joins.tried) >= 3)
         joins.refused = set()
         before = len(joins.tried)
@@ -233,60 +222,51 @@ def test_a_lost_primary_is_joined_again() -> None:
         count = len(joins.tried)
         await until(lambda: len(joins.tried) > count)
 
-    join_wan(lambda: list(wanted), joins, test)
 
-
-def test_a_success_after_failures_is_not_followed_by_a_storm(
+async def test_a_success_after_failures_is_not_followed_by_a_storm(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The member may take a while to show up as alive."""
     monkeypatch.setattr(joining, "RETRY_S_MIN", 0.002)
     monkeypatch.setattr(joining, "WAN_CHECK_S", 60.0)
     joins = Joins({"dc1"})
-
-    async def test(_changed: Signal) -> None:
+    async with joining_wan(lambda: ["dc1"], joins):
         await until(lambda: len(joins.tried) == 2)
         joins.refused = set()
         await until(lambda: len(joins.tried) == 3)
         await asyncio.sleep(0.05)
         assert len(joins.tried) == 3
 
-    join_wan(lambda: ["dc1"], joins, test)
-
 
 # -- the refresher -------------------------------------------------------------------------------
 
 
-def refresh(
+@asynccontextmanager
+async def refreshing(
     resolver: FakeResolver,
-    test: Callable[[PrimaryGatewayRefresher, GatewayLocator, dict[str, bool]], Any],
     interval_s: float = 0.003,
-) -> None:
-    async def main() -> None:
-        locator = GatewayLocator("dc2", "dc1", random.Random(1))
-        flags = {"needs_help": False}
-        it = PrimaryGatewayRefresher(
-            ["gw.example"], resolver, locator, interval_s, lambda: flags["needs_help"]
-        )
-        task = asyncio.create_task(it.run())
-        try:
-            await test(it, locator, flags)
-        finally:
-            task.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await task
-
-    run_in_memory(main)
+) -> AsyncIterator[tuple[PrimaryGatewayRefresher, GatewayLocator, dict[str, bool]]]:
+    locator = GatewayLocator("dc2", "dc1", random.Random(1))
+    flags = {"needs_help": False}
+    it = PrimaryGatewayRefresher(
+        ["gw.example"], resolver, locator, interval_s, lambda: flags["needs_help"]
+    )
+    task = asyncio.create_task(it.run())
+    try:
+        yield it, locator, flags
+    finally:
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
 
 
 def addresses_of(locator: GatewayLocator) -> list[Address]:
     return [gateway.address for gateway in locator.known("dc1")]
 
 
-def test_gateways_replaced_together_are_found_whenever_the_normal_state_is_left() -> None:
+async def test_gateways_replaced_together_are_found_whenever_the_normal_state_is_left() -> None:
     resolver = FakeResolver({})
-
-    async def test(it: object, locator: GatewayLocator, flags: dict[str, bool]) -> None:
+    async with refreshing(resolver) as (_, locator, flags):
         await until(lambda: resolver.calls >= 3)
         assert addresses_of(locator) == []
         resolver.found = {"gw.example": [("192.0.2.1", 8443)]}
@@ -303,15 +283,10 @@ def test_gateways_replaced_together_are_found_whenever_the_normal_state_is_left(
         await until(lambda: resolver.calls > calls + 1)
         assert ("192.0.2.9", 8443) in addresses_of(locator), "better old ones than none"
 
-    refresh(resolver, test)
 
-
-def test_reloaded_entries_are_used_immediately() -> None:
+async def test_reloaded_entries_are_used_immediately() -> None:
     resolver = FakeResolver({"gw.example": [("192.0.2.1", 1)], "other.example": [("192.0.2.2", 2)]})
-
-    async def test(
-        it: PrimaryGatewayRefresher, locator: GatewayLocator, _flags: dict[str, bool]
-    ) -> None:
+    async with refreshing(resolver, interval_s=60.0) as (it, locator, _):
         await until(lambda: addresses_of(locator) == [("192.0.2.1", 1)])
         it.reload(["other.example"])
         await until(lambda: addresses_of(locator) == [("192.0.2.2", 2)])
@@ -320,21 +295,14 @@ def test_reloaded_entries_are_used_immediately() -> None:
         it.reload(["gw.example"])
         await until(lambda: addresses_of(locator) == [("192.0.2.1", 1)])
 
-    refresh(resolver, test, interval_s=60.0)
 
-
-def test_the_need_is_noticed_long_before_the_interval_is_over(
+async def test_the_need_is_noticed_long_before_the_interval_is_over(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("proconsul.federation.transport.joining.NEED_CHECK_S", 0.003)
     resolver = FakeResolver({"gw.example": [("192.0.2.1", 1)]})
-
-    async def test(
-        _it: PrimaryGatewayRefresher, locator: GatewayLocator, flags: dict[str, bool]
-    ) -> None:
+    async with refreshing(resolver, interval_s=60.0) as (_, locator, flags):
         await until(lambda: addresses_of(locator) == [("192.0.2.1", 1)])
         resolver.found = {"gw.example": [("192.0.2.2", 2)]}
         flags["needs_help"] = True
         await until(lambda: addresses_of(locator) == [("192.0.2.2", 2)])
-
-    refresh(resolver, test, interval_s=60.0)

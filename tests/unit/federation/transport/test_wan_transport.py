@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 import pytest
@@ -18,9 +19,12 @@ from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
-from tests.support.federation_support import run_in_memory, soon
+from tests.support.federation_support import soon
 from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
 from tests.support.memory_stream import MemoryStream, memory_pair
+
+pytestmark = pytest.mark.virtual_time(deadline_s=20)
+
 
 Address = tuple[str, int]
 NOWHERE = ("192.0.2.2", 8302)
@@ -57,23 +61,21 @@ class Fixture:
     recovered: list[str] = field(default_factory=list)
 
 
-def with_transport(test: Callable[[Fixture], Awaitable[None]]) -> None:
-    async def main() -> None:
-        network, dialer, metrics = MemoryNetwork(), FakeDialer(), Metrics()
-        recovered: list[str] = []
-        transport = WanTransport(MemoryTransport(network), "dc1", dialer, metrics, recovered.append)
-        it = Fixture(transport, dialer, network, metrics, recovered=recovered)
+@asynccontextmanager
+async def started_transport() -> AsyncIterator[Fixture]:
+    network, dialer, metrics = MemoryNetwork(), FakeDialer(), Metrics()
+    recovered: list[str] = []
+    transport = WanTransport(MemoryTransport(network), "dc1", dialer, metrics, recovered.append)
+    it = Fixture(transport, dialer, network, metrics, recovered=recovered)
 
-        async def on_stream(stream: Stream) -> None:
-            it.streams.append(stream)
+    async def on_stream(stream: Stream) -> None:
+        it.streams.append(stream)
 
-        await transport.start(lambda data, source: it.packets.append((data, source)), on_stream)
-        try:
-            await test(it)
-        finally:
-            await transport.aclose()
-
-    run_in_memory(main)
+    await transport.start(lambda data, source: it.packets.append((data, source)), on_stream)
+    try:
+        yield it
+    finally:
+        await transport.aclose()
 
 
 async def packet(far: MemoryStream) -> bytes:
@@ -81,8 +83,8 @@ async def packet(far: MemoryStream) -> bytes:
     return await far.read_exactly(length)
 
 
-def test_our_own_datacenter_is_untouched() -> None:
-    async def test(it: Fixture) -> None:
+async def test_our_own_datacenter_is_untouched() -> None:
+    async with started_transport() as it:
         peer = MemoryTransport(it.network, "10.0.0.2")
         got: list[bytes] = []
 
@@ -97,11 +99,9 @@ def test_our_own_datacenter_is_untouched() -> None:
         assert it.dialer.dialled == []
         await peer.aclose()
 
-    with_transport(test)
 
-
-def test_packets_share_one_connection_and_keep_their_order() -> None:
-    async def test(it: Fixture) -> None:
+async def test_packets_share_one_connection_and_keep_their_order() -> None:
+    async with started_transport() as it:
         for number in range(10):
             it.transport.send_packet("s1.dc2", NOWHERE, b"%d" % number)
         await until(lambda: it.dialer.far)
@@ -112,11 +112,9 @@ def test_packets_share_one_connection_and_keep_their_order() -> None:
         assert it.dialer.dialled == [(Destination("dc2", "s1", NOWHERE), Purpose.WAN_GOSSIP_PACKET)]
         assert it.transport.connections() == 1
 
-    with_transport(test)
 
-
-def test_members_of_one_datacenter_have_connections_of_their_own() -> None:
-    async def test(it: Fixture) -> None:
+async def test_members_of_one_datacenter_have_connections_of_their_own() -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"a")
         it.transport.send_packet("s2.dc2", NOWHERE, b"b")
         it.transport.send_packet("s1.dc3", NOWHERE, b"c")
@@ -124,11 +122,9 @@ def test_members_of_one_datacenter_have_connections_of_their_own() -> None:
         names = {(to.node, to.datacenter) for to, _ in it.dialer.dialled}
         assert names == {("s1", "dc2"), ("s2", "dc2"), ("s1", "dc3")}
 
-    with_transport(test)
 
-
-def test_a_peer_that_closes_is_noticed_before_a_packet_is_lost_on_it() -> None:
-    async def test(it: Fixture) -> None:
+async def test_a_peer_that_closes_is_noticed_before_a_packet_is_lost_on_it() -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"one")
         await until(lambda: it.dialer.far)
         assert await packet(it.dialer.far[0]) == b"one"
@@ -140,21 +136,17 @@ def test_a_peer_that_closes_is_noticed_before_a_packet_is_lost_on_it() -> None:
         assert await packet(it.dialer.far[1]) == b"two"
         assert it.recovered == ["s1.dc2"]
 
-    with_transport(test)
 
-
-def test_a_half_closed_peer_is_noticed_too() -> None:
-    async def test(it: Fixture) -> None:
+async def test_a_half_closed_peer_is_noticed_too() -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"one")
         await until(lambda: it.dialer.far)
         await it.dialer.far[0].write_eof()
         await until(lambda: it.transport.connections() == 0)
 
-    with_transport(test)
 
-
-def test_without_a_way_packets_are_lost_silently_and_tried_again() -> None:
-    async def test(it: Fixture) -> None:
+async def test_without_a_way_packets_are_lost_silently_and_tried_again() -> None:
+    async with started_transport() as it:
         it.dialer.fails = True
         it.transport.send_packet("s1.dc2", NOWHERE, b"one")
         await until(lambda: len(it.dialer.dialled) == 1 and not it.transport._peers)
@@ -164,11 +156,9 @@ def test_without_a_way_packets_are_lost_silently_and_tried_again() -> None:
         assert await packet(it.dialer.far[0]) == b"two"
         assert it.recovered == ["s1.dc2"]
 
-    with_transport(test)
 
-
-def test_the_queue_is_bounded_and_drops_the_oldest() -> None:
-    async def test(it: Fixture) -> None:
+async def test_the_queue_is_bounded_and_drops_the_oldest() -> None:
+    async with started_transport() as it:
         it.dialer.gate = asyncio.Event()
         it.transport.send_packet("s1.dc2", NOWHERE, b"first")
         await until(lambda: it.dialer.dialled)
@@ -179,17 +169,14 @@ def test_the_queue_is_bounded_and_drops_the_oldest() -> None:
         assert await packet(it.dialer.far[0]) == b"first"
         assert await packet(it.dialer.far[0]) == b"5"
 
-    with_transport(test)
-
 
 @pytest.mark.parametrize("breaks", [False, True])
-def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
+async def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
     breaks: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(packet_peer, "ACK_S_MAX", 0.5)
-
-    async def test(it: Fixture) -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"before the offer")
         await until(lambda: it.dialer.far)
         far = it.dialer.far[0]
@@ -204,13 +191,10 @@ def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
         await until(lambda: len(it.dialer.far) == 2)
         assert await packet(it.dialer.far[1]) == b"lost"
 
-    with_transport(test)
 
-
-def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packet_peer, "IDLE_S", 0.02)
-
-    async def test(it: Fixture) -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"one")
         await until(lambda: it.dialer.far)
         far = it.dialer.far[0]
@@ -219,50 +203,39 @@ def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
             await far.read()
         await until(lambda: not it.transport._peers)
 
-    with_transport(test)
 
-
-def test_a_peer_that_takes_nothing_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_takes_nothing_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packet_peer, "WRITE_S", 0.03)
-
-    async def test(it: Fixture) -> None:
+    async with started_transport() as it:
         for _ in range(20):
             it.transport.send_packet("s1.dc2", NOWHERE, b"x" * 65536)
         await until(lambda: it.transport.connections() == 1)
         await until(lambda: it.transport.connections() == 0)
 
-    with_transport(test)
 
-
-def test_names_without_datacenter_are_dropped() -> None:
-    async def test(it: Fixture) -> None:
+async def test_names_without_datacenter_are_dropped() -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1", NOWHERE, b"x")
         with pytest.raises(NodeNameError):
             await it.transport.open_stream("s1", NOWHERE, soon())
         assert it.dialer.dialled == []
 
-    with_transport(test)
 
-
-def test_members_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_members_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wan_transport, "PEERS_MAX", 2)
-
-    async def test(it: Fixture) -> None:
+    async with started_transport() as it:
         for number in range(4):
             it.transport.send_packet(f"s{number}.dc2", NOWHERE, b"x")
         await until(lambda: len(it.dialer.dialled) == 2)
         assert len(it.transport._peers) == 2
 
-    with_transport(test)
 
-
-def test_dials_are_limited_for_each_datacenter_and_in_total(
+async def test_dials_are_limited_for_each_datacenter_and_in_total(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(wan_transport, "DIALS_MAX", 3)
     monkeypatch.setattr(wan_transport, "DIALS_OF_DATACENTER_MAX", 2)
-
-    async def test(fixture: Fixture) -> None:
+    async with started_transport() as fixture:
         for name in ("a.dc2", "b.dc2", "c.dc2", "d.dc3", "e.dc4"):
             fixture.transport.send_packet(name, NOWHERE, b"x")
         await until(lambda: fixture.transport.connections() >= 3)
@@ -270,21 +243,17 @@ def test_dials_are_limited_for_each_datacenter_and_in_total(
         await until(lambda: fixture.transport.connections() >= 4)
         assert [to.node for to, _ in fixture.dialer.dialled] == ["a", "b", "d", "later"]
 
-    with_transport(test)
 
-
-def test_streams_go_by_gateway() -> None:
-    async def test(it: Fixture) -> None:
+async def test_streams_go_by_gateway() -> None:
+    async with started_transport() as it:
         stream = await it.transport.open_stream("*.dc2", NOWHERE, soon())
         await stream.write(b"push/pull")
         assert await it.dialer.far[0].read() == b"push/pull"
         assert it.dialer.dialled == [(Destination("dc2", "*", NOWHERE), Purpose.WAN_GOSSIP_STREAM)]
 
-    with_transport(test)
 
-
-def test_packets_that_came_in() -> None:
-    async def test(it: Fixture) -> None:
+async def test_packets_that_came_in() -> None:
+    async with started_transport() as it:
         peer = PeerInfo(("10.0.0.9", 40000), ("s1.server.dc2.consul",))
         ours, theirs = memory_pair(peer)
         serving = asyncio.create_task(it.transport.ingest_packets(ours))
@@ -299,46 +268,39 @@ def test_packets_that_came_in() -> None:
         await theirs.write_eof()
         await serving
 
-    with_transport(test)
 
-
-def test_a_frame_beyond_the_limit_ends_the_connection(caplog: pytest.LogCaptureFixture) -> None:
-    async def test(it: Fixture) -> None:
+async def test_a_frame_beyond_the_limit_ends_the_connection(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with started_transport() as it:
         ours, theirs = memory_pair(PeerInfo(("10.0.0.9", 1), ("s1.server.dc2.consul",)))
         await theirs.write(struct.pack(">I", PACKET_BYTES_MAX + 1))
         await it.transport.ingest_packets(ours)
         with pytest.raises(StreamError):
             await theirs.write(b"x")
         assert it.packets == []
-
-    with_transport(test)
     assert "exceeds threshold" in caplog.text
     assert "s1.server.dc2.consul" in caplog.text
 
 
-def test_a_sender_that_vanishes_within_tls_is_no_error() -> None:
-    async def test(it: Fixture) -> None:
+async def test_a_sender_that_vanishes_within_tls_is_no_error() -> None:
+    async with started_transport() as it:
         ours, theirs = memory_pair()
         serving = asyncio.create_task(it.transport.ingest_packets(ours))
         theirs.abort()
         await serving
 
-    with_transport(test)
 
-
-def test_an_idle_sender_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_idle_sender_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wan_transport, "IDLE_S", 0.01)
     monkeypatch.setattr(wan_transport, "WRITE_S", 0.01)
-
-    async def test(it: Fixture) -> None:
+    async with started_transport() as it:
         ours, _theirs = memory_pair()
         await it.transport.ingest_packets(ours)
 
-    with_transport(test)
 
-
-def test_closing_ends_everything() -> None:
-    async def test(it: Fixture) -> None:
+async def test_closing_ends_everything() -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"one")
         await until(lambda: it.dialer.far)
         await it.transport.aclose()
@@ -346,11 +308,9 @@ def test_closing_ends_everything() -> None:
         with pytest.raises(StreamError):
             await it.dialer.far[0].write(b"x")
 
-    with_transport(test)
 
-
-def test_a_retired_datacenter_gets_new_connections_and_loses_no_packet() -> None:
-    async def test(it: Fixture) -> None:
+async def test_a_retired_datacenter_gets_new_connections_and_loses_no_packet() -> None:
+    async with started_transport() as it:
         it.transport.send_packet("s1.dc2", NOWHERE, b"old way")
         it.transport.send_packet("s1.dc3", NOWHERE, b"stays")
         await until(lambda: len(it.dialer.far) == 2)
@@ -363,11 +323,9 @@ def test_a_retired_datacenter_gets_new_connections_and_loses_no_packet() -> None
         assert await packet(it.dialer.far[1]) == b"stays"
         assert await packet(it.dialer.far[1]) == b"stays too"
 
-    with_transport(test)
 
-
-def test_buffered_packets_are_handled_one_in_each_loop_iteration() -> None:
-    async def test(it: Fixture) -> None:
+async def test_buffered_packets_are_handled_one_in_each_loop_iteration() -> None:
+    async with started_transport() as it:
         near, far = memory_pair()
         near.write_nowait((struct.pack(">I", 1) + b"x") * 100)
         await near.write_eof()
@@ -377,5 +335,3 @@ def test_buffered_packets_are_handled_one_in_each_loop_iteration() -> None:
         assert len(it.packets) <= 10
         await serving
         assert len(it.packets) == 100
-
-    with_transport(test)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -25,6 +24,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from tests.support.blocking import run_blocking
 from tests.support.scheduling import use_clock
 
 
@@ -143,7 +143,7 @@ class DnsHarness:
             outcome = self.server.handle(data, "192.0.2.99", tcp)
             return outcome if outcome is None or isinstance(outcome, bytes) else await outcome
 
-        return asyncio.run(ask())
+        return run_blocking(ask())
 
     def __call__(
         self, name: str, kind: str = "A", *, tcp: bool = False, edns: int = 0

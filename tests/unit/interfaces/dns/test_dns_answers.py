@@ -164,22 +164,18 @@ def test_the_case_of_letters_is_that_of_the_question_also_in_kept_answers() -> N
     assert len(agent.calls) == 3
 
 
-def test_the_loop_runs_while_many_instances_are_prepared() -> None:
+async def test_the_loop_runs_while_many_instances_are_prepared() -> None:
     agent = FakeAgent(web=fleet(5000))
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
     ask = DnsHarness(agent)
-
-    async def scene() -> None:
-        answers = [ask.server.handle(query, "192.0.2.1", False) for _ in range(3)]
-        done = asyncio.gather(*(one for one in answers if asyncio.iscoroutine(one)))
-        iterations = 0
-        while not done.done():
-            await asyncio.sleep(0)
-            iterations += 1
-        assert iterations > 3
-        assert all(len(dnslib.DNSRecord.parse(answer).rr) == 3 for answer in done.result())
-
-    asyncio.run(scene())
+    answers = [ask.server.handle(query, "192.0.2.1", False) for _ in range(3)]
+    done = asyncio.gather(*(one for one in answers if asyncio.iscoroutine(one)))
+    iterations = 0
+    while not done.done():
+        await asyncio.sleep(0)
+        iterations += 1
+    assert iterations > 3
+    assert all(len(dnslib.DNSRecord.parse(answer).rr) == 3 for answer in done.result())
 
 
 def test_instances_are_prepared_once_per_change_of_theirs(
@@ -202,7 +198,7 @@ def test_instances_are_prepared_once_per_change_of_theirs(
 
 
 @pytest.mark.parametrize(("stale", "calls"), [(True, 1), (False, 5)])
-def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int) -> None:
+async def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int) -> None:
     agent = FakeAgent(web=fleet(2))
     agent.later, agent.version = True, None
     ask = DnsHarness(agent, allow_stale=stale)
@@ -212,30 +208,23 @@ def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int
         await asyncio.sleep(0.001)
         return await FakeAgent.rpc(agent, method, request)
 
-    async def scene() -> None:
-        agent.rpc = answered  # type: ignore[method-assign]
-        answers = await asyncio.gather(
-            *(ask.server.handle(query, "192.0.2.1", False) for _ in range(5))  # type: ignore[misc]
-        )
-        assert all(len(dnslib.DNSRecord.parse(answer).rr) == 2 for answer in answers)
-        assert len(agent.calls) == calls
-
-    asyncio.run(scene())
+    agent.rpc = answered  # type: ignore[method-assign]
+    answers = await asyncio.gather(
+        *(ask.server.handle(query, "192.0.2.1", False) for _ in range(5))  # type: ignore[misc]
+    )
+    assert all(len(dnslib.DNSRecord.parse(answer).rr) == 2 for answer in answers)
+    assert len(agent.calls) == calls
 
 
 @pytest.mark.parametrize("clients", [20, 1])
-def test_an_answer_that_takes_time_is_made_once_for_equal_questions(clients: int) -> None:
+async def test_an_answer_that_takes_time_is_made_once_for_equal_questions(clients: int) -> None:
     agent = FakeAgent(web=fleet(3000))
     ask = DnsHarness(agent)
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-
-    async def scene() -> None:
-        questions = [ask.server.handle(query, f"192.0.2.{n % clients}", False) for n in range(20)]
-        tried = len(agent.calls)
-        await asyncio.gather(*(one for one in questions if asyncio.iscoroutine(one)))
-        assert len(agent.calls) == tried + 1
-
-    asyncio.run(scene())
+    questions = [ask.server.handle(query, f"192.0.2.{n % clients}", False) for n in range(20)]
+    tried = len(agent.calls)
+    await asyncio.gather(*(one for one in questions if asyncio.iscoroutine(one)))
+    assert len(agent.calls) == tried + 1
 
 
 def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -596,17 +585,13 @@ def test_far_away_instances_are_shown_by_their_wan_address() -> None:
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_the_largest_answers_are_not_made_in_the_callback_of_the_socket(kind: str) -> None:
+async def test_the_largest_answers_are_not_made_in_the_callback_of_the_socket(kind: str) -> None:
     question = bytes(dnslib.DNSRecord.question("web.service.consul", kind).pack())
     server = DnsHarness(FakeAgent(web=fleet(4000))).server
-
-    async def run() -> None:
-        for _ in range(2):  # the second time, the instances are prepared
-            outcome = server.handle(question, "192.0.2.99", True)
-            assert asyncio.iscoroutine(outcome)
-            assert len(await outcome or b"") > 40_000
-
-    asyncio.run(run())
+    for _ in range(2):  # the second time, the instances are prepared
+        outcome = server.handle(question, "192.0.2.99", True)
+        assert asyncio.iscoroutine(outcome)
+        assert len(await outcome or b"") > 40_000
 
 
 def test_an_unknown_address_does_not_exist_without_recursors() -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import dnslib
 import pytest
 
@@ -36,15 +34,11 @@ def test_metadata_that_cannot_fit_is_not_collected(monkeypatch: pytest.MonkeyPat
     assert max(collected) < 5 * len(META)
 
 
-def test_many_aliases_are_not_followed_in_the_callback_of_the_socket() -> None:
+async def test_many_aliases_are_not_followed_in_the_callback_of_the_socket() -> None:
     rows = [instance("n", "10.0.0.1", own="n.node.consul", port=port) for port in range(8)]
     ask = DnsHarness(FakeAgent(web=rows))
     question = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-
-    async def run() -> bytes | None:
-        outcome = ask.server.handle(question, "192.0.2.99", True)
-        assert outcome is not None
-        assert not isinstance(outcome, bytes)
-        return await outcome
-
-    assert len(dnslib.DNSRecord.parse(asyncio.run(run())).ar) == 8
+    outcome = ask.server.handle(question, "192.0.2.99", True)
+    assert outcome is not None
+    assert not isinstance(outcome, bytes)
+    assert len(dnslib.DNSRecord.parse(await outcome).ar) == 8

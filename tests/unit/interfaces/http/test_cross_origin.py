@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from tests.support.http_asking import ask, make
@@ -21,7 +19,7 @@ EVIL = "https://evil.example"
         {"sec_fetch_site": "same-site"},
     ],
 )
-def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str]) -> None:
+async def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str]) -> None:
     api, agent = make()
     writes = [
         (method, path)
@@ -34,7 +32,7 @@ def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str]) -> 
         ("GET", "/v1/agent/connect/ca/leaf/web"),
         ("GET", "/v1/snapshot"),
     ):
-        response = asyncio.run(ask(api, method, path, "{}", host="agent:8500", **headers))
+        response = await ask(api, method, path, "{}", host="agent:8500", **headers)
         assert (response.status, response.body[:12]) == (403, b"Cross-origin"), path
     assert not agent.calls
 
@@ -49,6 +47,6 @@ def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str]) -> 
         {"origin": "https://admitted", "sec_fetch_site": "cross-site"},
     ],
 )
-def test_programs_the_console_and_admitted_pages_may_write(headers: dict[str, str]) -> None:
+async def test_programs_the_console_and_admitted_pages_may_write(headers: dict[str, str]) -> None:
     api, _ = make(response_headers={"Access-Control-Allow-Origin": "https://admitted"})
-    assert asyncio.run(ask(api, "PUT", "/v1/kv/a", "1", host="agent:8500", **headers)).status == 200
+    assert (await ask(api, "PUT", "/v1/kv/a", "1", host="agent:8500", **headers)).status == 200

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
@@ -66,11 +65,11 @@ SERVICE = {
         ),
     ],
 )  # fmt: skip
-def test_what_the_official_client_sends_is_taken(path: str, method: str, body: Any) -> None:
+async def test_what_the_official_client_sends_is_taken(path: str, method: str, body: Any) -> None:
     api, agent = make()
     agent.answers[method] = None
     verb = "POST" if path == "query" else "PUT"
-    asyncio.run(ask(api, verb, f"/v1/{path}", json.dumps(body)))
+    await ask(api, verb, f"/v1/{path}", json.dumps(body))
     assert [called for called, _ in agent.calls] == [method]
 
 
@@ -126,12 +125,12 @@ def test_what_the_official_client_sends_is_taken(path: str, method: str, body: A
         ),
     ],
 )  # fmt: skip
-def test_fields_that_the_official_client_left_unset_do_no_harm(
+async def test_fields_that_the_official_client_left_unset_do_no_harm(
     path: str, method: str, body: dict[str, Any]
 ) -> None:
     api, agent = make(acls_enabled=True)
     agent.answers[method] = None
-    asyncio.run(ask(api, "PUT", f"/v1/{path}", json.dumps(body)))
+    await ask(api, "PUT", f"/v1/{path}", json.dumps(body))
     assert [called for called, _ in agent.calls] == [method]
 
 

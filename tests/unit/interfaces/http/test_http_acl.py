@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
@@ -47,24 +46,24 @@ def _api(**answers: Any) -> tuple[HttpApi, Agent]:
     return make(agent, acls_enabled=True, primary_datacenter=lambda: "dc0")[0], agent
 
 
-def test_without_acls_all_of_it_is_off() -> None:
+async def test_without_acls_all_of_it_is_off() -> None:
     api, agent = make(Agent())
     for method, target in (
         ("GET", "/v1/acl/tokens"), ("PUT", "/v1/acl/bootstrap"), ("GET", "/v1/acl/replication"),
         ("PUT", "/v1/agent/token/agent"), ("DELETE", "/v1/acl/policy/x"),
     ):  # fmt: skip
-        answer = asyncio.run(ask(api, method, target))
+        answer = await ask(api, method, target)
         assert (answer.status, answer.body) == (401, b"ACL support disabled")
     assert agent.calls == []
 
 
-def test_a_bootstrap_may_choose_its_secret() -> None:
+async def test_a_bootstrap_may_choose_its_secret() -> None:
     api, agent = _api(BootstrapTokens=TOKEN)
     for body, secret in ((b"", ""), (b'{"BootstrapSecret": "s"}', "s")):
-        answer = asyncio.run(ask(api, "PUT", "/v1/acl/bootstrap", body))
+        answer = await ask(api, "PUT", "/v1/acl/bootstrap", body)
         assert (answer.status, json.loads(answer.body)["SecretID"]) == (200, "s")
         assert agent.calls[-1][1].bootstrap_secret == secret
-    assert asyncio.run(ask(api, "PUT", "/v1/acl/bootstrap", b"[")).status == 400
+    assert (await ask(api, "PUT", "/v1/acl/bootstrap", b"[")).status == 400
 
 
 def test_a_token_is_shown_as_go_shows_it() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gzip
 import json
 from collections.abc import Hashable
@@ -87,13 +86,13 @@ from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instan
         ("GET", "/v1/agent/metrics?token=bad", 403, "ACL not found"),
     ],
 )  # fmt: skip
-def test_texts(method: str, target: str, status: int, text: str) -> None:
-    answer = asyncio.run(ask(make()[0], method, target))
+async def test_texts(method: str, target: str, status: int, text: str) -> None:
+    answer = await ask(make()[0], method, target)
     assert (answer.status, answer.body.decode()) == (status, text)
     assert (b"Content-Type: text/plain" in answer.head) == bool(text)
 
 
-def test_kv_round_trip() -> None:
+async def test_kv_round_trip() -> None:
     api, _ = make()
     assert get(api, "/v1/kv/a").status == 404
     assert put(api, "/v1/kv/a?flags=42", b"he<llo").body == b"true"
@@ -111,7 +110,7 @@ def test_kv_round_trip() -> None:
     assert json.loads(get(api, "/v1/kv/a").body)[0]["Value"] is None
     assert get(api, "/v1/kv/?keys").body == b'["a"]'
     assert get(api, "/v1/kv/zz?keys").status == 404
-    assert asyncio.run(ask(api, "DELETE", "/v1/kv/?recurse")).body == b"true"
+    assert (await ask(api, "DELETE", "/v1/kv/?recurse")).body == b"true"
     assert get(api, "/v1/kv/?keys").body == b"[]"
     assert get(api, "/v1/kv/?recurse").status == 404
 
@@ -171,7 +170,7 @@ def test_redirects_of_unclean_paths(target: str, location: str) -> None:
 
 
 @pytest.mark.parametrize("key", ["a/../b", "..%2Fa", "a%2F%2E%2E", "..%252Fa", "%20a", "a%20"])
-def test_a_misleading_key_cannot_be_written_but_can_be_read_and_deleted(key: str) -> None:
+async def test_a_misleading_key_cannot_be_written_but_can_be_read_and_deleted(key: str) -> None:
     """Consul #22850"""
     api, agent = make()
     refused = put(api, f"/v1/kv/{key}", "1")
@@ -179,7 +178,7 @@ def test_a_misleading_key_cannot_be_written_but_can_be_read_and_deleted(key: str
     assert b"disable_kv_key_validation" in refused.body
     agent.entries[unquote(key)] = DirEntry.of(unquote(key), b"old")
     assert get(api, f"/v1/kv/{key}?raw").body == b"old"
-    assert asyncio.run(ask(api, "DELETE", f"/v1/kv/{key}")).body == b"true"
+    assert (await ask(api, "DELETE", f"/v1/kv/{key}")).body == b"true"
     assert agent.entries == {}
 
 
@@ -189,7 +188,7 @@ def test_a_key_may_have_dots_spaces_and_escapes_within(key: str) -> None:
 
 
 @pytest.mark.parametrize("key", ["a//b", "a/../b", "a/./b", "a//", "..", "/a", "a/.."])
-def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
+async def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
     api, agent = make(validates_keys=False)
     escaped = quote(key, safe="").replace(".", "%2E")
     targets = [escaped, key] if key.startswith("a/") and not key.endswith("..") else [escaped]
@@ -198,7 +197,7 @@ def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
         assert list(agent.entries) == [key]
         assert get(api, f"/v1/kv/{target}?raw").body == b"1"
         assert json.loads(get(api, f"/v1/kv/{target}?keys").body) == [key]
-        assert asyncio.run(ask(api, "DELETE", f"/v1/kv/{target}")).body == b"true"
+        assert (await ask(api, "DELETE", f"/v1/kv/{target}")).body == b"true"
         assert agent.entries == {}
 
 
@@ -241,12 +240,12 @@ def test_reads_that_fail_have_the_headers_of_a_query() -> None:
     assert b"X-Consul-Index" not in get(make()[0], "/v1/kv/a?dc=nope").head  # as Consul
 
 
-def test_options_and_allow() -> None:
+async def test_options_and_allow() -> None:
     api, _ = make()
-    answer = asyncio.run(ask(api, "OPTIONS", "/v1/kv/x"))
+    answer = await ask(api, "OPTIONS", "/v1/kv/x")
     assert answer.status == 200
     assert b"Allow: OPTIONS,GET,PUT,DELETE\r\n" in answer.head
-    assert b"Allow: OPTIONS,GET\r\n" in asyncio.run(ask(api, "POST", "/v1/catalog/nodes")).head
+    assert b"Allow: OPTIONS,GET\r\n" in (await ask(api, "POST", "/v1/catalog/nodes")).head
 
 
 def test_query_options_reach_the_rpc() -> None:
@@ -406,10 +405,10 @@ def test_keys_that_are_not_utf8_do_not_break_json() -> None:
     assert json.loads(answer.body)[0]["Key"] == "\ufffd"
 
 
-def test_a_key_that_a_transaction_made_can_be_deleted() -> None:
+async def test_a_key_that_a_transaction_made_can_be_deleted() -> None:
     api, _ = make()
     assert put(api, "/v1/kv/a%09b", b"x").status == 400
-    assert asyncio.run(ask(api, "DELETE", "/v1/kv/a%09b")).status == 200
+    assert (await ask(api, "DELETE", "/v1/kv/a%09b")).status == 200
 
 
 def test_work_is_done_in_the_name_of_who_asks() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import urllib.parse
 from collections import defaultdict
@@ -18,6 +17,7 @@ from proconsul.interfaces.http.query import unescape
 from proconsul.interfaces.http.routes import routes
 from proconsul.reads.agent_cache.types import CacheType
 from proconsul.runtime.clients import ANONYMOUS, client
+from tests.support.blocking import run_blocking
 from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import FakeAgent
 from tests.support.line_counts import Lines
@@ -30,18 +30,14 @@ OBJECTS: list[Any] = [{}] * ITEMS
 SERVICE = "/v1/agent/service/register"
 
 
-def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
+async def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
     """Returns the lines of the busiest turn. The request is sent before, so that imports do not count."""
     lines, agent = Lines("util/nesting.py"), FakeAgent()  # that is a part of parsing
     agent.answers = defaultdict(PermissionDeniedError)
     api, _ = make(agent, acls_enabled=True)
     text = "" if body is None else json.dumps(body)
-
-    async def run() -> int:
-        await ask(api, method, target, text, **headers)
-        return await lines.busiest_iteration(ask(api, method, target, text, **headers))
-
-    return asyncio.run(run())
+    await ask(api, method, target, text, **headers)
+    return await lines.busiest_iteration(ask(api, method, target, text, **headers))
 
 
 def survives(method: str, target: str, body: Any) -> bool:
@@ -50,7 +46,7 @@ def survives(method: str, target: str, body: Any) -> bool:
     agent.answers = defaultdict(PermissionDeniedError)
     agent.connect = Mock(authorize=Mock(side_effect=PermissionDeniedError))
     with patch("proconsul.interfaces.http.api.log") as log:
-        asyncio.run(ask(make(agent, acls_enabled=True)[0], method, target, json.dumps(body)))
+        run_blocking(ask(make(agent, acls_enabled=True)[0], method, target, json.dumps(body)))
     return not log.exception.called
 
 
@@ -116,8 +112,10 @@ def test_long_lists_and_maps_within_a_body_crash_no_handler(name: str) -> None:
     ],
     ids=["escapes in a parameter", "escapes in the path", "cache-control", "accept"],
 )
-def test_long_parameters_and_headers_are_not_walked(target: str, headers: dict[str, str]) -> None:
-    assert lines_of("GET", target, **headers) < LINES_MAX
+async def test_long_parameters_and_headers_are_not_walked(
+    target: str, headers: dict[str, str]
+) -> None:
+    assert await lines_of("GET", target, **headers) < LINES_MAX
 
 
 @pytest.mark.parametrize("item", [{"Datacenters": [[]] * 3000}, {f"k{n}": 1 for n in range(3000)}])

@@ -58,23 +58,23 @@ def api() -> HttpApi:
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_a_hostile_body_is_decoded_on_a_thread(api: HttpApi, name: str) -> None:
-    thread = asyncio.run(api.decode(lambda _: threading.current_thread(), BODIES[name][1]))
+async def test_a_hostile_body_is_decoded_on_a_thread(api: HttpApi, name: str) -> None:
+    thread = await api.decode(lambda _: threading.current_thread(), BODIES[name][1])
     assert thread is not threading.current_thread()
 
 
 @pytest.mark.parametrize("name", ["local checks", "settings", "no routes"])
-def test_a_hostile_body_takes_little_memory(api: HttpApi, name: str) -> None:
+async def test_a_hostile_body_takes_little_memory(api: HttpApi, name: str) -> None:
     target, body = BODIES[name]
     tracemalloc.start()
-    asyncio.run(ask(api, "PUT", target, body))
+    await ask(api, "PUT", target, body)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < MEMORY_BYTES_MAX
 
 
-def test_more_values_than_any_real_request_has_are_refused_undecoded(api: HttpApi) -> None:
-    answer = asyncio.run(ask(api, "PUT", REGISTER, b'{"Checks":[%b{}]}' % (b"{}," * 300_000)))
+async def test_more_values_than_any_real_request_has_are_refused_undecoded(api: HttpApi) -> None:
+    answer = await ask(api, "PUT", REGISTER, b'{"Checks":[%b{}]}' % (b"{}," * 300_000))
     assert (answer.status, answer.body) == (
         400, b"Request decode failed: the request expands to more than 524288 values",
     )  # fmt: skip
@@ -88,8 +88,8 @@ def test_large_bodies_are_refused_before_they_are_sent(api: HttpApi) -> None:
     assert (refusal.status, refusal.close) == (413, True)
 
 
-def test_large_bodies_of_unknown_length_are_refused_undecoded(api: HttpApi) -> None:
-    answer = asyncio.run(ask(api, "PUT", REGISTER, b" " * (BODY_BYTES_MAX + 1)))
+async def test_large_bodies_of_unknown_length_are_refused_undecoded(api: HttpApi) -> None:
+    answer = await ask(api, "PUT", REGISTER, b" " * (BODY_BYTES_MAX + 1))
     assert answer.status == 413
 
 
@@ -101,12 +101,12 @@ def test_large_bodies_of_unknown_length_are_refused_undecoded(api: HttpApi) -> N
 @pytest.mark.parametrize(
     "body", [b"x" * (UNPRIVILEGED_BYTES_MAX + 1), b"{}," * 2000], ids=["bytes", "values"]
 )
-def test_a_large_body_is_decoded_only_for_who_may_write(
+async def test_a_large_body_is_decoded_only_for_who_may_write(
     body: bytes, authorizer: Authorizer | Exception, error: bytes
 ) -> None:
     agent = Guarded(authorizer)
     api, _ = make(agent, acls_enabled=True)
-    answer = asyncio.run(ask(api, "PUT", REGISTER, body))
+    answer = await ask(api, "PUT", REGISTER, body)
     assert (answer.status, answer.body) == (403, error)
 
 
@@ -123,7 +123,7 @@ class Guarded(FakeAgent):
         return self.answer
 
 
-def test_what_bodies_expand_to_is_limited_over_all_connections(
+async def test_what_bodies_expand_to_is_limited_over_all_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 32 << 20)
@@ -133,8 +133,5 @@ def test_what_bodies_expand_to_is_limited_over_all_connections(
         asked = (ask(api, "PUT", *BODIES["no routes"]) for _ in range(count))
         return sorted(answer.status for answer in await asyncio.gather(*asked))
 
-    async def test() -> None:
-        assert await statuses(4) == [400, 400, 503, 503]
-        assert await statuses(1) == [400]
-
-    asyncio.run(test())
+    assert await statuses(4) == [400, 400, 503, 503]
+    assert await statuses(1) == [400]

@@ -155,32 +155,25 @@ PATHS = (
 
 @pytest.mark.parametrize("pretty", [False, True])
 @pytest.mark.parametrize("path", PATHS)
-def test_chunks_joined_are_what_one_buffer_would_be(
+async def test_chunks_joined_are_what_one_buffer_would_be(
     path: str, pretty: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target = path + ("&" if "?" in path else "?") + "pretty" if pretty else path
-
-    async def run() -> tuple[Response, Response]:
-        api, _ = make(agent(), acls_enabled=True)
-        long = await ask(api, "GET", target)
-        monkeypatch.setattr(encoder, "SHORT_ROWS", 1 << 30)
-        monkeypatch.setattr(encoder, "SHORT_BYTES", 1 << 30)
-        api, _ = make(agent(), acls_enabled=True)
-        return long, await ask(api, "GET", target)
-
-    long, short = asyncio.run(run())
+    api, _ = make(agent(), acls_enabled=True)
+    long = await ask(api, "GET", target)
+    monkeypatch.setattr(encoder, "SHORT_ROWS", 1 << 30)
+    monkeypatch.setattr(encoder, "SHORT_BYTES", 1 << 30)
+    api, _ = make(agent(), acls_enabled=True)
+    short = await ask(api, "GET", target)
     assert long.status == 200
     assert long.chunks
     assert whole(long) == whole(short)
     assert long.head == short.head
 
 
-def test_a_transaction_that_reads_much_answers_in_chunks() -> None:
-    async def run() -> Response:
-        api, _ = make(agent())
-        return await ask(api, "PUT", "/v1/txn", '[{"KV":{"Verb":"get-tree","Key":""}}]')
-
-    response = asyncio.run(run())
+async def test_a_transaction_that_reads_much_answers_in_chunks() -> None:
+    api, _ = make(agent())
+    response = await ask(api, "PUT", "/v1/txn", '[{"KV":{"Verb":"get-tree","Key":""}}]')
     assert response.chunks
     assert whole(response).startswith(b'{"Results":[{"KV":{"LockIndex":0,"Key":"\\u003cn0')
 
@@ -219,94 +212,75 @@ def test_text_that_is_not_utf_8_is_replaced_in_long_responses_too() -> None:
 @pytest.mark.parametrize(
     "path", [path for path in PATHS if re.search("kv|catalog|health|federation|config", path)]
 )
-def test_concurrent_equal_requests_share_one_encoding(path: str) -> None:
-    async def run() -> None:
-        found = agent()
-        api, _ = make(found)
-        first, *others = await asyncio.gather(*(ask(api, "GET", path) for _ in range(20)))
-        assert all(one.chunks is first.chunks for one in others)
-
-    asyncio.run(run())
+async def test_concurrent_equal_requests_share_one_encoding(path: str) -> None:
+    found = agent()
+    api, _ = make(found)
+    first, *others = await asyncio.gather(*(ask(api, "GET", path) for _ in range(20)))
+    assert all(one.chunks is first.chunks for one in others)
 
 
-def test_a_response_is_made_again_if_the_client_that_it_was_made_for_has_gone() -> None:
-    async def run() -> None:
-        found = agent()
-        found.entries = {f"{n:05}": DirEntry.of(f"{n:05}", b"x") for n in range(20_000)}
-        api, _ = make(found)
-        first = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
-        second = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
-        assert not first.done()
-        first.cancel()
-        assert whole(await second).startswith(b'[{"LockIndex":0,"Key":"00000"')
-
-    asyncio.run(run())
+async def test_a_response_is_made_again_if_the_client_that_it_was_made_for_has_gone() -> None:
+    found = agent()
+    found.entries = {f"{n:05}": DirEntry.of(f"{n:05}", b"x") for n in range(20_000)}
+    api, _ = make(found)
+    first = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
+    second = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert not first.done()
+    first.cancel()
+    assert whole(await second).startswith(b'[{"LockIndex":0,"Key":"00000"')
 
 
-def test_an_equal_index_with_other_rows_is_another_response() -> None:
-    async def run() -> None:
-        found = agent()
-        api, _ = make(found)
-        before = whole(await ask(api, "GET", "/v1/catalog/nodes"))
-        nodes = found.answers[methods.CATALOG_LIST_NODES].nodes
-        less = c.IndexedNodes(nodes=[*nodes[1:], c.Node(node="other")], **META)
-        found.answers[methods.CATALOG_LIST_NODES] = less
-        after = whole(await ask(api, "GET", "/v1/catalog/nodes"))
-        assert after != before
-        assert b'"other"' in after
-
-    asyncio.run(run())
+async def test_an_equal_index_with_other_rows_is_another_response() -> None:
+    found = agent()
+    api, _ = make(found)
+    before = whole(await ask(api, "GET", "/v1/catalog/nodes"))
+    nodes = found.answers[methods.CATALOG_LIST_NODES].nodes
+    less = c.IndexedNodes(nodes=[*nodes[1:], c.Node(node="other")], **META)
+    found.answers[methods.CATALOG_LIST_NODES] = less
+    after = whole(await ask(api, "GET", "/v1/catalog/nodes"))
+    assert after != before
+    assert b'"other"' in after
 
 
-def test_large_bodies_are_compressed_on_a_thread_once_for_all() -> None:
-    async def run() -> None:
-        api, _ = make(agent())
-        plain_body = whole(await ask(api, "GET", "/v1/health/service/web"))
-        packed = await asyncio.gather(
-            *(ask(api, "GET", "/v1/health/service/web", accept_encoding="gzip") for _ in range(5))
-        )
-        for one in packed:
-            assert gzip.decompress(whole(one)) == plain_body
-            assert b"Content-Encoding: gzip\r\n" in one.head
-            assert one.chunks is packed[0].chunks
-
-    asyncio.run(run())
+async def test_large_bodies_are_compressed_on_a_thread_once_for_all() -> None:
+    api, _ = make(agent())
+    plain_body = whole(await ask(api, "GET", "/v1/health/service/web"))
+    packed = await asyncio.gather(
+        *(ask(api, "GET", "/v1/health/service/web", accept_encoding="gzip") for _ in range(5))
+    )
+    for one in packed:
+        assert gzip.decompress(whole(one)) == plain_body
+        assert b"Content-Encoding: gzip\r\n" in one.head
+        assert one.chunks is packed[0].chunks
 
 
-def test_few_rows_with_large_values_are_many_bytes() -> None:
-    async def run() -> None:
-        found = FakeAgent()
-        found.entries = {key: DirEntry.of(key, bytes(200_000)) for key in "abc"}
-        api, _ = make(found)
-        assert (await ask(api, "GET", "/v1/kv/?recurse")).chunks
-        assert (await ask(api, "GET", "/v1/kv/a?recurse")).body
-
-    asyncio.run(run())
+async def test_few_rows_with_large_values_are_many_bytes() -> None:
+    found = FakeAgent()
+    found.entries = {key: DirEntry.of(key, bytes(200_000)) for key in "abc"}
+    api, _ = make(found)
+    assert (await ask(api, "GET", "/v1/kv/?recurse")).chunks
+    assert (await ask(api, "GET", "/v1/kv/a?recurse")).body
 
 
-def test_responses_that_cannot_be_compressed_in_time_are_sent_as_they_are(
+async def test_responses_that_cannot_be_compressed_in_time_are_sent_as_they_are(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """While they wait they are in memory, and nobody counts them."""
     monkeypatch.setattr(compression, "QUEUED_BYTES_MAX", 150_000)
-
-    async def run() -> None:
-        compressor = Compressor()
-        answers = [Response(200, bytes([number]) * 100_000) for number in range(5)]
-        await asyncio.gather(*map(compressor.compress_long, answers))
-        assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
-        await compressor.compress_long(answers[4])
-        assert answers[4].chunks
-
-    asyncio.run(run())
+    compressor = Compressor()
+    answers = [Response(200, bytes([number]) * 100_000) for number in range(5)]
+    await asyncio.gather(*map(compressor.compress_long, answers))
+    assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
+    await compressor.compress_long(answers[4])
+    assert answers[4].chunks
 
 
-def test_long_queries_are_not_kept_with_their_responses() -> None:
+async def test_long_queries_are_not_kept_with_their_responses() -> None:
     api, _ = make(agent())
     for _ in range(2):
-        asyncio.run(ask(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000))
+        await ask(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000)
     assert len(repr(list(api._encoder._entries))) < 200
 
 
@@ -321,7 +295,7 @@ def test_long_queries_are_not_kept_with_their_responses() -> None:
         "agent/health/service/name/web",
     ],
 )
-def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
+async def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
     path: str, query: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found, tags = FakeAgent(), ["x" * 60_000]
@@ -338,7 +312,7 @@ def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
         methods.INTERNAL_NODE_DUMP: dump,
         methods.INTERNAL_NODE_INFO: dump,
     }
-    response = asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}{query}"))
+    response = await ask(make(found)[0], "GET", f"/v1/{path}{query}")
     assert max(map(len, response.chunks)) < 250_000
     monkeypatch.setattr("proconsul.interfaces.http.json_body.is_large_row", lambda _: False)
-    assert whole(response) == whole(asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}{query}")))
+    assert whole(response) == whole(await ask(make(found)[0], "GET", f"/v1/{path}{query}"))

@@ -5,7 +5,6 @@ Every text is compared with Consul's in tests/interop/test_mesh_config_against_c
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
@@ -63,7 +62,7 @@ def test_bodies_that_mean_nothing(target: str, body: Any, status: int, text: byt
     assert agent.calls == []
 
 
-def test_entries_are_read_and_deleted() -> None:
+async def test_entries_are_read_and_deleted() -> None:
     api, agent = make()
     agent.answers[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(entry=ENTRY, **META)
     answer = get(api, "/v1/config/service-defaults/a/b?stale")
@@ -81,11 +80,11 @@ def test_entries_are_read_and_deleted() -> None:
         "web"
     ]
     agent.answers[methods.CONFIG_ENTRY_DELETE] = None
-    answer = asyncio.run(ask(api, "DELETE", "/v1/config/service-defaults/web"))
+    answer = await ask(api, "DELETE", "/v1/config/service-defaults/web")
     assert (answer.status, answer.body) == (200, b"{}")
     assert agent.calls[-1][1].entry.name == "web"
     for path, status in (("/v1/config/service-defaults", 404), ("/v1/config/x/y", 400)):
-        assert asyncio.run(ask(api, "DELETE", path)).status == status
+        assert (await ask(api, "DELETE", path)).status == status
 
 
 def with_intention() -> tuple[Any, FakeAgent, ixn.Intention]:
@@ -98,16 +97,16 @@ def with_intention() -> tuple[Any, FakeAgent, ixn.Intention]:
     return api, agent, one
 
 
-def test_intentions() -> None:
+async def test_intentions() -> None:
     api, agent, _ = with_intention()
     body = json.dumps({"SourceName": "a", "SourceNS": "*", "Hash": "x", "CreatedAt": "y"})
-    answer = asyncio.run(ask(api, "POST", IXN, body))
+    answer = await ask(api, "POST", IXN, body)
     assert json.loads(answer.body) == {"ID": "i"}
     request = agent.calls[-1][1]
     assert (request.op, request.intention.source_namespace) == ("create", "*")
     put(api, f"{IXN}/i", "{}")
     assert (agent.calls[-1][1].op, agent.calls[-1][1].intention.id) == ("update", "i")
-    assert asyncio.run(ask(api, "DELETE", f"{IXN}/i")).body == b"true"
+    assert (await ask(api, "DELETE", f"{IXN}/i")).body == b"true"
     shown = json.loads(get(api, f"{IXN}/i").body)
     assert list(shown)[:4] == ["ID", "Description", "SourceNS", "SourceName"]
     assert shown["CreatedAt"] == "2001-09-09T01:46:40Z"
@@ -144,7 +143,7 @@ def test_matches_and_checks() -> None:
         assert get(api, f"{IXN}/{path}").status == 500
 
 
-def test_chains() -> None:
+async def test_chains() -> None:
     api, agent = make()
     node = DiscoveryGraphNode("resolver", "a", resolver=DiscoveryResolver(True, 5 * 10**9, "t"))
     chain = CompiledDiscoveryChain(
@@ -157,14 +156,14 @@ def test_chains() -> None:
     }  # fmt: skip
     assert agent.calls[-1][1].evaluate_in_datacenter == "dc2"
     body = json.dumps({"override_connect_timeout": "7s", "OverrideMeshGateway": {"Mode": "local"}})
-    assert asyncio.run(ask(api, "POST", "/v1/discovery-chain/a", body)).status == 200
+    assert (await ask(api, "POST", "/v1/discovery-chain/a", body)).status == 200
     request = agent.calls[-1][1]
     assert (request.override_connect_timeout_ns, request.override_mesh_gateway.mode) == (
         7 * 10**9,
         "local",
     )
     wrong = json.dumps({"OverrideMeshGateway": {"Mode": "x"}})
-    answer = asyncio.run(ask(api, "POST", "/v1/discovery-chain/a", wrong))
+    answer = await ask(api, "POST", "/v1/discovery-chain/a", wrong)
     assert (answer.status, answer.body) == (400, b"Invalid OverrideMeshGateway.Mode parameter")
     assert get(api, "/v1/discovery-chain/").status == 400
 

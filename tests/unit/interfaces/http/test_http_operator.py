@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from ipaddress import IPv4Network
@@ -70,27 +69,26 @@ def api(agent: _Agent) -> HttpApi:
     return build_api(agent, HttpApiConfig(datacenter="dc1", node_name="n1"))
 
 
-def ask(api: HttpApi, method: str, target: str, body: bytes = b"", spool: Any = None) -> Response:
-    async def run() -> Response:
-        request = Request(method, target.encode(), ("127.0.0.1", 5))
-        request.body, request.spool = body, spool
-        answer = api(request)
-        found = answer if isinstance(answer, Response) else await answer
-        if found.stream is not None:
-            found.body = b"".join([part async for part in found.stream])
-        return found
+async def ask(
+    api: HttpApi, method: str, target: str, body: bytes = b"", spool: Any = None
+) -> Response:
+    request = Request(method, target.encode(), ("127.0.0.1", 5))
+    request.body, request.spool = body, spool
+    answer = api(request)
+    found = answer if isinstance(answer, Response) else await answer
+    if found.stream is not None:
+        found.body = b"".join([part async for part in found.stream])
+    return found
 
-    return asyncio.run(run())
 
-
-def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
+async def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
     when = raw_bytes(encode_time(1_600_000_000_499_999_999))
     row = ap.ServerHealth(
         id="i", name="n", address="a:1", serf_status=4, version="1.8.7", leader=True,
         last_contact_ns=1_500_000, last_term=2, last_index=3, voter=True, raw_stable_since=when,
     )  # fmt: skip
     agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(servers=[row])
-    answer = ask(api, "GET", "/v1/operator/autopilot/health?dc=dc2")
+    answer = await ask(api, "GET", "/v1/operator/autopilot/health?dc=dc2")
     assert agent.calls[-1][1].datacenter == "dc2"
     assert answer.status == 429
     assert json.loads(answer.body) == {
@@ -106,41 +104,41 @@ def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
         ],
     }  # fmt: skip
     agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(healthy=True)
-    assert ask(api, "GET", "/v1/operator/autopilot/health").status == 200
+    assert (await ask(api, "GET", "/v1/operator/autopilot/health")).status == 200
 
 
-def test_peers_are_removed(agent: _Agent, api: HttpApi) -> None:
+async def test_peers_are_removed(agent: _Agent, api: HttpApi) -> None:
     agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = None
     agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS] = None
-    assert ask(api, "DELETE", "/v1/operator/raft/peer?id=x&token=t").status == 200
+    assert (await ask(api, "DELETE", "/v1/operator/raft/peer?id=x&token=t")).status == 200
     assert agent.calls[-1] == (
         methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID,
         op.RaftRemovePeerRequest(datacenter="dc1", id="x", token="t"),
     )
-    assert ask(api, "DELETE", "/v1/operator/raft/peer?address=1.2.3.4:5&dc=d").status == 200
+    assert (await ask(api, "DELETE", "/v1/operator/raft/peer?address=1.2.3.4:5&dc=d")).status == 200
     assert agent.calls[-1][1].address == "1.2.3.4:5"
     agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = DomainError('id "x" was not found')
-    answer = ask(api, "DELETE", "/v1/operator/raft/peer?id=x")
+    answer = await ask(api, "DELETE", "/v1/operator/raft/peer?id=x")
     assert (answer.status, answer.body) == (500, b'id "x" was not found')
 
 
-def test_autopilot_is_set(agent: _Agent, api: HttpApi) -> None:
+async def test_autopilot_is_set(agent: _Agent, api: HttpApi) -> None:
     agent.answers[methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION] = False
     body = b'{"MaxTrailingLogs":9,"LastContactThreshold":"1s","ModifyIndex":3}'
     path = "/v1/operator/autopilot/configuration"
-    assert ask(api, "PUT", path, body).body == b"true"
-    assert ask(api, "PUT", path + "?cas=7", body).body == b"false"
+    assert (await ask(api, "PUT", path, body)).body == b"true"
+    assert (await ask(api, "PUT", path + "?cas=7", body)).body == b"false"
     request = agent.calls[-1][1]
     assert (request.cas, request.config.modify_index) == (True, 7)
     assert request.config.last_contact_threshold_ns == 1_000_000_000
 
 
-def test_snapshots_stream(agent: _Agent, api: HttpApi) -> None:
-    answer = ask(api, "GET", "/v1/snapshot?stale&dc=dc2&token=t")
+async def test_snapshots_stream(agent: _Agent, api: HttpApi) -> None:
+    answer = await ask(api, "GET", "/v1/snapshot?stale&dc=dc2&token=t")
     assert (answer.status, answer.body) == (200, b"onetwo")
     assert b"X-Consul-Index: 42\r\n" in answer.head
-    assert ask(api, "PUT", "/v1/snapshot", b"small").status == 200
-    assert ask(api, "PUT", "/v1/snapshot", spool=_large()).status == 200
+    assert (await ask(api, "PUT", "/v1/snapshot", b"small")).status == 200
+    assert (await ask(api, "PUT", "/v1/snapshot", spool=_large())).status == 200
     assert agent.closed == 3
     assert agent.snapshots == [
         (SnapshotRequest("dc2", "t", True, SnapshotOp.SAVE), b""),
@@ -148,7 +146,7 @@ def test_snapshots_stream(agent: _Agent, api: HttpApi) -> None:
         (SnapshotRequest("dc1", "", False, SnapshotOp.RESTORE), b"large" * 100_000),
     ]
     agent.refusal = DomainError("failed to decompress snapshot: EOF")
-    answer = ask(api, "PUT", "/v1/snapshot")
+    answer = await ask(api, "PUT", "/v1/snapshot")
     assert (answer.status, answer.body) == (500, b"failed to decompress snapshot: EOF")
 
 
@@ -188,20 +186,20 @@ def test_a_restore_that_is_refused_is_refused_before_its_bytes_are_sent(
     assert b"X-Own: 1\r\n" in answer.head
 
 
-def test_sessions_have_consuls_defaults(agent: _Agent, api: HttpApi) -> None:
+async def test_sessions_have_consuls_defaults(agent: _Agent, api: HttpApi) -> None:
     agent.answers[methods.SESSION_APPLY] = "new-id"
-    assert ask(api, "PUT", "/v1/session/create").body == b'{"ID":"new-id"}'
+    assert (await ask(api, "PUT", "/v1/session/create")).body == b'{"ID":"new-id"}'
     plain = agent.calls[-1][1].session
     assert plain == s.Session(
         node="n1", node_checks=["serfHealth"], lock_delay_ns=15_000_000_000, behavior="release"
     )
     body = b'{"lockdelay":"3s","Node":"far","Checks":null,"Unknown":1,"Name":null}'
-    ask(api, "PUT", "/v1/session/create?dc=d", body)
+    await ask(api, "PUT", "/v1/session/create?dc=d", body)
     request = agent.calls[-1][1]
     assert (request.datacenter, request.session.lock_delay_ns) == ("d", 3_000_000_000)
     assert (request.session.node_checks, request.session.checks) == ([], None)
     agent.answers[methods.SESSION_RENEW] = s.IndexedSessions()
-    answer = ask(api, "PUT", "/v1/session/renew/x")
+    answer = await ask(api, "PUT", "/v1/session/renew/x")
     assert (answer.status, answer.body) == (404, b"Session id 'x' not found")
 
 
@@ -237,7 +235,7 @@ def _server_row(name: str, status: str) -> c.CheckServiceNode:
     )
 
 
-def test_a_session_elsewhere_is_held_by_its_ttl_or_says_what_it_needs(
+async def test_a_session_elsewhere_is_held_by_its_ttl_or_says_what_it_needs(
     agent: _Agent, api: HttpApi
 ) -> None:
     """This agent's node is not in that catalog, or a foreign node has its name."""
@@ -248,14 +246,14 @@ def test_a_session_elsewhere_is_held_by_its_ttl_or_says_what_it_needs(
         _server_row("s2", c.PASSING),
     ]
     agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
-    ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
+    await ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
     session = agent.calls[-1][1].session
     assert (session.node, session.check_ids()) == ("s2", [])
 
     for body in (b"", b'{"Name":"x"}', b'{"TTL":"15s","Checks":["mine"]}'):
-        answer = ask(api, "PUT", "/v1/session/create?dc=dc2", body)
+        answer = await ask(api, "PUT", "/v1/session/create?dc=dc2", body)
         assert answer.status == 400
         assert b'needs a "Node" that is registered there' in answer.body
     agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes()
-    answer = ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
+    answer = await ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
     assert (answer.status, b'give a "Node"' in answer.body) == (400, True)

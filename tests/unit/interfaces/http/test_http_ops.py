@@ -22,6 +22,7 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.telemetry import logs
+from tests.support.blocking import run_blocking
 from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import FakeAgent
 
@@ -60,7 +61,7 @@ def answered(rows: list[ops.KeyringResponse]) -> tuple[HttpApi, Agent]:
 
 def send(api: HttpApi, method: str, target: str, body: Any = b"") -> Response:
     raw = body if isinstance(body, bytes) else json.dumps(body)
-    return asyncio.run(ask(api, method, target, raw))
+    return run_blocking(ask(api, method, target, raw))
 
 
 def test_keys_are_listed_and_changed() -> None:
@@ -158,29 +159,25 @@ def test_events_are_listed_by_name_and_right() -> None:
     assert get(api, "/v1/agent/monitor").status == 403
 
 
-def test_a_list_waits_for_another_event() -> None:
+async def test_a_list_waits_for_another_event() -> None:
     agent = Agent()
     api, _ = make(agent)
-
-    async def scenario() -> None:
-        agent.events = UserEvents("n1", list, None)
-        agent.hear("a", 0)
-        first = await ask(api, "GET", "/v1/event/list")
-        index = int(first.head.split(b"X-Consul-Index: ")[1].split(b"\r\n")[0])
-        timed_out = await ask(api, "GET", f"/v1/event/list?index={index}&wait=10ms")
-        assert timed_out.body == first.body
-        target = f"/v1/event/list?index={index}"
-        waiting = asyncio.ensure_future(ask(api, "GET", target))
-        await asyncio.sleep(0)
-        assert not waiting.done()
-        agent.hear("b", 1)
-        async with asyncio.timeout(30):
-            assert len(json.loads((await waiting).body)) == 2
-
-    asyncio.run(scenario())
+    agent.events = UserEvents("n1", list, None)
+    agent.hear("a", 0)
+    first = await ask(api, "GET", "/v1/event/list")
+    index = int(first.head.split(b"X-Consul-Index: ")[1].split(b"\r\n")[0])
+    timed_out = await ask(api, "GET", f"/v1/event/list?index={index}&wait=10ms")
+    assert timed_out.body == first.body
+    target = f"/v1/event/list?index={index}"
+    waiting = asyncio.ensure_future(ask(api, "GET", target))
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    agent.hear("b", 1)
+    async with asyncio.timeout(30):
+        assert len(json.loads((await waiting).body)) == 2
 
 
-def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_meanwhile() -> None:
+async def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_meanwhile() -> None:
     agent = Agent()
     api, _ = make(agent)
 
@@ -196,7 +193,7 @@ def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_meanwhile(
         async with asyncio.timeout(30):
             return await waiting
 
-    assert asyncio.run(scenario()).status == 403
+    assert (await scenario()).status == 403
 
 
 def test_reads_spare_the_log_and_writes_do_not() -> None:
@@ -248,7 +245,7 @@ def test_bad_transactions(body: Any, status: int, text: str) -> None:
     assert text in answer.body.decode()
 
 
-def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     # Other tests in this process may have left outputs that want more of the log
     monkeypatch.setattr(logs, "_outputs", [])
     monkeypatch.setattr(logs, "_monitors", [])
@@ -259,8 +256,9 @@ def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.MonkeyPat
         raise AclNotFoundError
 
     log = logging.getLogger("proconsul.test")
-
-    async def scenario() -> None:
+    level = logging.getLogger("proconsul").level
+    logging.getLogger("proconsul").setLevel(logging.INFO)
+    try:
         answer = await ask(api, "GET", "/v1/agent/monitor?loglevel=debug")
         assert answer.stream is not None
         first = asyncio.ensure_future(anext(answer.stream))
@@ -272,11 +270,6 @@ def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.MonkeyPat
         log.warning("for others")
         async with asyncio.timeout(30):
             assert [line async for line in answer.stream] == []  # the token was deleted
-
-    level = logging.getLogger("proconsul").level
-    logging.getLogger("proconsul").setLevel(logging.INFO)
-    try:
-        asyncio.run(scenario())
         assert not log.isEnabledFor(logging.DEBUG)
     finally:
         logging.getLogger("proconsul").setLevel(level)

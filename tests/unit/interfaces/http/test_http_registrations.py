@@ -202,23 +202,20 @@ def test_local_health_shows_the_texts_of_node_checks_only_with_the_right_to_read
     assert (answer.status, answer.body.count(b"secret")) == (429, shown)
 
 
-def test_agent_service_blocks_by_hash() -> None:
-    async def run() -> None:
-        api, agent = make()
-        agent.local.add_service(c.NodeService(id="a", service="web"))
-        first = await ask(api, "GET", "/v1/agent/service/a")
-        content_hash = json.loads(first.body)["ContentHash"]
-        assert f"X-Consul-Contenthash: {content_hash}".encode() in first.head
-        waiting = asyncio.create_task(
-            ask(api, "GET", f"/v1/agent/service/a?hash={content_hash}&wait=5s")
-        )
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
-        assert not waiting.done()
-        agent.local.add_service(c.NodeService(id="a", service="web", port=1))
-        assert json.loads((await waiting).body)["Port"] == 1
-
-    asyncio.run(run())
+async def test_agent_service_blocks_by_hash() -> None:
+    api, agent = make()
+    agent.local.add_service(c.NodeService(id="a", service="web"))
+    first = await ask(api, "GET", "/v1/agent/service/a")
+    content_hash = json.loads(first.body)["ContentHash"]
+    assert f"X-Consul-Contenthash: {content_hash}".encode() in first.head
+    waiting = asyncio.create_task(
+        ask(api, "GET", f"/v1/agent/service/a?hash={content_hash}&wait=5s")
+    )
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    agent.local.add_service(c.NodeService(id="a", service="web", port=1))
+    assert json.loads((await waiting).body)["Port"] == 1
 
 
 def test_members_and_self() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
@@ -166,20 +165,20 @@ def test_an_intention_is_written_by_its_two_services(known: Any, op: str) -> Non
     assert put(api, EXACT, body | {"SourceName": "c"}).status == 400
 
 
-def test_an_intention_is_deleted_by_its_two_services() -> None:
+async def test_an_intention_is_deleted_by_its_two_services() -> None:
     api, agent = _with_intentions(("a", "b"))
-    assert asyncio.run(ask(api, "DELETE", EXACT)).body == b"true"
+    assert (await ask(api, "DELETE", EXACT)).body == b"true"
     assert (agent.calls[-1][1].op, agent.calls[-1][1].intention.id) == ("delete", "a-b")
     api, agent = _with_intentions(("*", "b"))
-    assert asyncio.run(ask(api, "DELETE", EXACT)).body == b"true"
+    assert (await ask(api, "DELETE", EXACT)).body == b"true"
     assert [method for method, _ in agent.calls] == [methods.INTENTION_MATCH]
 
 
 @pytest.mark.parametrize("deleted", [True, False])
-def test_a_config_entry_is_deleted_if_it_is_the_version_named(deleted: bool) -> None:
+async def test_a_config_entry_is_deleted_if_it_is_the_version_named(deleted: bool) -> None:
     api, agent = make()
     agent.answers[methods.CONFIG_ENTRY_DELETE] = ConfigEntryDeleteResponse(deleted=deleted)
-    answer = asyncio.run(ask(api, "DELETE", "/v1/config/service-defaults/web?cas=9"))
+    answer = await ask(api, "DELETE", "/v1/config/service-defaults/web?cas=9")
     assert answer.body == (b"true" if deleted else b"false")
     request = agent.calls[-1][1]
     assert (request.op, request.entry.modify_index) == ("delete-cas", 9)
@@ -220,20 +219,20 @@ def test_a_token_is_shown_with_what_it_links() -> None:
     ("target", "status"),
     [({"Peer": "", "Datacenter": "dc2"}, 200), ({"Peer": "east", "Datacenter": ""}, 400)],
 )
-def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status: int) -> None:
+async def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status: int) -> None:
     api, agent = make()
     agent.answers[methods.PREPARED_QUERY_APPLY] = "i"
     failover = {"NearestN": 0, "Datacenters": None, "Targets": [target]}
     body = json.dumps({"Name": "q", "Service": {"Service": "web", "Failover": failover}})
-    assert asyncio.run(ask(api, "POST", "/v1/query", body)).status == status
+    assert (await ask(api, "POST", "/v1/query", body)).status == status
     if status == 200:
         assert agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"]) == ["dc2"]
 
 
-def test_leadership_is_handed_over() -> None:
+async def test_leadership_is_handed_over() -> None:
     api, agent = make()
     agent.answers[methods.OPERATOR_TRANSFER_LEADER] = TransferLeaderResponse(success=True)
-    answer = asyncio.run(ask(api, "POST", "/v1/operator/raft/transfer-leader?id=i"))
+    answer = await ask(api, "POST", "/v1/operator/raft/transfer-leader?id=i")
     assert answer.body == b'{"Success":true}'
     assert agent.calls[-1][1].id == "i"
 

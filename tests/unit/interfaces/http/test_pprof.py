@@ -65,16 +65,13 @@ def _busy_work() -> None:
         pass
 
 
-def test_a_cpu_profile_shows_who_is_busy() -> None:
-    async def run() -> bytes:
-        api, _ = make(enable_debug=True)
-        asked = asyncio.create_task(ask(api, "GET", "/debug/pprof/profile?seconds=1"))
-        while not asked.done():
-            _busy_work()
-            await asyncio.sleep(0)
-        return (await asked).body
-
-    kinds, samples = _read(asyncio.run(run()))
+async def test_a_cpu_profile_shows_who_is_busy() -> None:
+    api, _ = make(enable_debug=True)
+    asked = asyncio.create_task(ask(api, "GET", "/debug/pprof/profile?seconds=1"))
+    while not asked.done():
+        _busy_work()
+        await asyncio.sleep(0)
+    kinds, samples = _read((await asked).body)
     assert kinds == ["samples", "cpu"]
     spent: Counter[str] = Counter()
     for stack, (_, nanoseconds) in samples.items():
@@ -91,19 +88,16 @@ def test_memory_is_shown_by_type() -> None:
     assert samples["builtins.dict",][0] > 100
 
 
-def test_tasks_are_shown_with_what_they_wait_for() -> None:
-    async def run() -> tuple[bytes, bytes]:
-        async def waiting_for_nothing() -> None:
-            await asyncio.Event().wait()
+async def test_tasks_are_shown_with_what_they_wait_for() -> None:
+    async def waiting_for_nothing() -> None:
+        await asyncio.Event().wait()
 
-        task = asyncio.create_task(waiting_for_nothing(), name="idle")
-        await asyncio.sleep(0)
-        api, _ = make(enable_debug=True)
-        text, profile = [await ask(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)]
-        task.cancel()
-        return text.body, profile.body
-
-    text, profile = asyncio.run(run())
+    task = asyncio.create_task(waiting_for_nothing(), name="idle")
+    await asyncio.sleep(0)
+    api, _ = make(enable_debug=True)
+    text, profile = [await ask(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)]
+    task.cancel()
+    text, profile = (text.body, profile.body)
     assert b"\nidle\n\tasyncio.locks.Event.wait " in text
     assert any("waiting_for_nothing" in stack[-1] for stack in _read(profile)[1] if stack)
 

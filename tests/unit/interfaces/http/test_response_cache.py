@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -32,13 +33,11 @@ from tests.support.http_in_memory import HttpInMemory
 POLICY = "5a000000-0000-0000-0000-000000000001"
 
 
-def _run(test: Callable[[HttpInMemory], Awaitable[None]], **options: Any) -> None:
-    async def main() -> None:
-        http = HttpInMemory(**options)
-        http.put("k", b"v")
-        await test(http)
-
-    asyncio.run(main())
+@asynccontextmanager
+async def _http_with_a_key(**options: Any) -> AsyncIterator[HttpInMemory]:
+    http = HttpInMemory(**options)
+    http.put("k", b"v")
+    yield http
 
 
 async def _twice(http: HttpInMemory, path: str) -> None:
@@ -46,16 +45,14 @@ async def _twice(http: HttpInMemory, path: str) -> None:
         await http.ask(path)
 
 
-def test_a_response_is_cached_when_its_request_comes_for_the_second_time() -> None:
-    async def test(http: HttpInMemory) -> None:
+async def test_a_response_is_cached_when_its_request_comes_for_the_second_time() -> None:
+    async with _http_with_a_key() as http:
         first = await http.ask("/v1/kv/k")
         assert http.lookup("/v1/kv/k") is None
         await http.ask("/v1/kv/k")
         again = http.lookup("/v1/kv/k")
         assert again is not None
         assert (again.status, again.head, again.body) == (200, first.head, first.body)
-
-    _run(test)
 
 
 def _register(service: str, status: str = PASSING) -> Callable[[HttpInMemory], None]:
@@ -87,10 +84,10 @@ def _move(http: HttpInMemory) -> None:
         ("catalog/nodes?near=web", lambda _http: None, _move),
     ],
 )
-def test_a_response_survives_writes_that_change_neither_its_value_nor_its_index(
+async def test_a_response_survives_writes_that_change_neither_its_value_nor_its_index(
     path: str, survived: Callable[[HttpInMemory], None], ending: Callable[[HttpInMemory], None]
 ) -> None:
-    async def test(http: HttpInMemory) -> None:
+    async with _http_with_a_key() as http:
         http.put("a/1", b"v")
         _register("web")(http)
         await _twice(http, f"/v1/{path}")
@@ -99,11 +96,9 @@ def test_a_response_survives_writes_that_change_neither_its_value_nor_its_index(
         ending(http)
         assert http.lookup(f"/v1/{path}") is None
 
-    _run(test)
 
-
-def test_a_list_of_keys_ends_after_many_writes_elsewhere() -> None:
-    async def test(http: HttpInMemory) -> None:
+async def test_a_list_of_keys_ends_after_many_writes_elsewhere() -> None:
+    async with _http_with_a_key() as http:
         http.put("a/1", b"v")
         await _twice(http, "/v1/kv/a/?keys")
         for number in range(COMMITS_COMPARED_MAX):
@@ -112,13 +107,12 @@ def test_a_list_of_keys_ends_after_many_writes_elsewhere() -> None:
         http.put("other", b"")
         assert http.lookup("/v1/kv/a/?keys") is None
 
-    _run(test)
 
-
-def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that_may_be_read() -> None:
+async def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that_may_be_read() -> (
+    None
+):
     """Rights distinguish upper and lower case, and services do not."""
-
-    async def test(http: HttpInMemory) -> None:
+    async with _http_with_a_key(acls=True) as http:
         rules = 'service "Web" { policy = "read" } node_prefix "" { policy = "read" }'
         policy = ACLPolicy(id=POLICY, name="p", rules=rules)
         token = ACLToken("a", "t1", policies=[ACLLink(POLICY)])
@@ -134,8 +128,6 @@ def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that_may_b
         assert http.lookup("/v1/health/service/web", "t1") is None
         assert (await http.ask("/v1/health/service/web", "t1")).body != b"[]"
 
-    _run(test, acls=True)
-
 
 @pytest.mark.parametrize(
     "change",
@@ -149,18 +141,16 @@ def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that_may_b
     ],
     ids=["steps down", "is not whole", "leaves", "other token", "rpc_rate", "request_limits"],
 )
-def test_what_ends_a_response(change: Callable[[HttpInMemory], None]) -> None:
-    async def test(http: HttpInMemory) -> None:
+async def test_what_ends_a_response(change: Callable[[HttpInMemory], None]) -> None:
+    async with _http_with_a_key() as http:
         await _twice(http, "/v1/kv/k")
         assert http.lookup("/v1/kv/k") is not None
         change(http)
         assert http.lookup("/v1/kv/k") is None
 
-    _run(test)
 
-
-def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
-    async def test(http: HttpInMemory) -> None:
+async def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
+    async with _http_with_a_key() as http:
         http.is_leader = False
         await _twice(http, "/v1/kv/k?stale")
         for age_ms, is_known in ((3, b"true"), (70, b"false")):
@@ -170,8 +160,6 @@ def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
             expected = b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
             assert expected % (is_known, age_ms) in answer.head
 
-    _run(test)
-
 
 @pytest.mark.parametrize(
     "path",
@@ -180,18 +168,17 @@ def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
         "/v1/operator/raft/configuration", "/v1/kv/" + "k" * REQUEST_BYTES_MAX,
     ],
 )  # fmt: skip
-def test_what_is_never_cached(path: str) -> None:
-    async def test(http: HttpInMemory) -> None:
+async def test_what_is_never_cached(path: str) -> None:
+    async with _http_with_a_key() as http:
         http.context.raft.leader = None
         for _ in range(4):
             await http.ask(path)
         assert len(http.cache) == 0
 
-    _run(test)
 
+async def test_a_cached_response_counts_like_any_other() -> None:
+    async with _http_with_a_key() as http:
 
-def test_a_cached_response_counts_like_any_other() -> None:
-    async def test(http: HttpInMemory) -> None:
         def counts() -> dict[str, int]:
             summary = http.metrics.summary()
             return {one["Name"]: one["Count"] for one in summary["Counters"] + summary["Samples"]}
@@ -204,11 +191,9 @@ def test_a_cached_response_counts_like_any_other() -> None:
         assert "consul.api.http" in before
         assert "consul.catalog.service.query" in before
 
-    _run(test)
 
-
-def test_memory_is_bounded_and_the_least_recently_used_response_is_evicted() -> None:
-    async def test(http: HttpInMemory) -> None:
+async def test_memory_is_bounded_and_the_least_recently_used_response_is_evicted() -> None:
+    async with _http_with_a_key(bytes_max=200_000) as http:
         http.put("large", bytes(200_000 // ENTRY_FRACTION))
         await _twice(http, "/v1/kv/large?raw")
         assert len(http.cache) == 0
@@ -220,13 +205,10 @@ def test_memory_is_bounded_and_the_least_recently_used_response_is_evicted() -> 
         assert http.lookup("/v1/kv/k?0") is None
         assert http.lookup("/v1/kv/k?199") is not None
 
-    _run(test, bytes_max=200_000)
 
-
-def test_work_that_a_request_leaves_behind_changes_nothing_about_its_response() -> None:
+async def test_work_that_a_request_leaves_behind_changes_nothing_about_its_response() -> None:
     """Tasks have the context of the request that started them."""
-
-    async def test(http: HttpInMemory) -> None:
+    async with _http_with_a_key() as http:
         with collecting() as dependencies, record_metrics() as counted:
             assert (
                 http.core.try_rpc(methods.KVS_GET, KeyRequest(datacenter="dc1", key="k"))
@@ -237,8 +219,6 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_response() 
         await later
         assert dependencies.are_complete
         assert (dependencies.watch, counted.counters) == (watch, counters)
-
-    _run(test)
 
 
 @pytest.mark.parametrize(
@@ -253,14 +233,11 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_response() 
         ("/v1/query/shuffled/execute", False),
     ],
 )
-def test_equal_requests_share_a_response_unless_it_waits_or_differs(
+async def test_equal_requests_share_a_response_unless_it_waits_or_differs(
     path: str, is_shared: bool
 ) -> None:
-    async def run() -> None:
-        http = HttpInMemory()
-        assert http.cache.may_share(http.received(path, "")) == is_shared
-
-    asyncio.run(run())
+    http = HttpInMemory()
+    assert http.cache.may_share(http.received(path, "")) == is_shared
 
 
 @pytest.mark.parametrize(
@@ -275,11 +252,8 @@ def test_equal_requests_share_a_response_unless_it_waits_or_differs(
         ("/v1/health/service/web?cached&index=5", False),
     ],
 )
-def test_equal_blocking_queries_wait_together_unless_their_responses_differ(
+async def test_equal_blocking_queries_wait_together_unless_their_responses_differ(
     path: str, waits_together: bool
 ) -> None:
-    async def run() -> None:
-        http = HttpInMemory()
-        assert http.cache.may_wait_together(http.received(path, "")) == waits_together
-
-    asyncio.run(run())
+    http = HttpInMemory()
+    assert http.cache.may_wait_together(http.received(path, "")) == waits_together

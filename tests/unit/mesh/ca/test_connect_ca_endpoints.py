@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable
 from types import SimpleNamespace
 from typing import Any
@@ -83,14 +82,11 @@ def connect_ca(context: Any, authority: Any) -> ConnectCa:
     return ConnectCa(context, authority, authority)
 
 
-def _outcome(asked: Awaitable[Any]) -> Any:
-    async def run() -> Any:
-        try:
-            return await asked
-        except ProconsulError as error:
-            return in_words_of_1_8(str(error))
-
-    return asyncio.run(run())
+async def _outcome(asked: Awaitable[Any]) -> Any:
+    try:
+        return await asked
+    except ProconsulError as error:
+        return in_words_of_1_8(str(error))
 
 
 def _call(allowed: str) -> Call:
@@ -108,39 +104,39 @@ def _call(allowed: str) -> Call:
         ("agent", "service:web", "Permission denied"),
     ],
 )
-def test_a_leaf_needs_permission_to_be_what_it_says(
+async def test_a_leaf_needs_permission_to_be_what_it_says(
     csr: str, permissions: str, expected: Any
 ) -> None:
     endpoints = connect_ca(server(), Authority())
-    assert _outcome(endpoints.sign(ca.CASignRequest(csr=csr), _call(permissions))) == expected
+    assert await _outcome(endpoints.sign(ca.CASignRequest(csr=csr), _call(permissions))) == expected
 
 
-def test_settings_and_intermediates_are_operators() -> None:
+async def test_settings_and_intermediates_are_operators() -> None:
     authority = Authority()
     endpoints = connect_ca(server(), authority)
     change = ca.CARequest(config=ca.CAConfiguration(provider="consul"))
     for permissions, expected in (("service:web", "Permission denied"), ("operator", None)):
-        assert _outcome(endpoints.set_configuration(change, _call(permissions))) == expected
+        assert await _outcome(endpoints.set_configuration(change, _call(permissions))) == expected
     assert authority.given == change.config
-    got = _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("operator")))
+    got = await _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("operator")))
     assert got == authority.config
-    denied = _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("")))
+    denied = await _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("")))
     assert denied == "Permission denied"
     request = ca.CASignRequest(csr="x")
-    assert _outcome(endpoints.sign_intermediate(request, _call("operator"))) == "intermediate"
-    assert _outcome(endpoints.sign_intermediate(request, _call(""))) == "Permission denied"
+    assert await _outcome(endpoints.sign_intermediate(request, _call("operator"))) == "intermediate"
+    assert await _outcome(endpoints.sign_intermediate(request, _call(""))) == "Permission denied"
     elsewhere = connect_ca(server(), Authority(is_primary=False))
-    there = _outcome(elsewhere.sign_intermediate(request, _call("operator")))
+    there = await _outcome(elsewhere.sign_intermediate(request, _call("operator")))
     assert there == "not the primary datacenter"
     off = connect_ca(server(connect_enabled=False), authority)
     for asked in (off.sign(request, _call("")), off.set_configuration(change, _call(""))):
-        assert _outcome(asked) == "Connect must be enabled in order to use this endpoint"
+        assert await _outcome(asked) == "Connect must be enabled in order to use this endpoint"
 
 
-def test_roots_are_everybodys_but_for_their_keys() -> None:
+async def test_roots_are_everybodys_but_for_their_keys() -> None:
     context = server()
     endpoints = connect_ca(context, Authority())
-    empty = _outcome(endpoints.roots(DCSpecificRequest(), _call("")))
+    empty = await _outcome(endpoints.roots(DCSpecificRequest(), _call("")))
     assert (empty.trust_domain, empty.active_root_id, empty.roots) == ("", "", [])
     config = ca.CAConfiguration(cluster_id="abc", provider="consul")
     row = ca.CARoot(id="r", active=True, signing_key="secret", signing_cert="x", root_cert="pem")
@@ -148,16 +144,16 @@ def test_roots_are_everybodys_but_for_their_keys() -> None:
         ca.CARequest(op=ca.CA_SET_CONFIG, config=config),
         ca.CARequest(op=ca.CA_SET_ROOTS, index=context.store.connect.roots_index, roots=[row]),
     ):
-        asyncio.run(context.apply(MessageType.CONNECT_CA, request))
-    found = _outcome(endpoints.roots(DCSpecificRequest(), _call("")))
+        await context.apply(MessageType.CONNECT_CA, request)
+    found = await _outcome(endpoints.roots(DCSpecificRequest(), _call("")))
     assert (found.trust_domain, found.active_root_id) == ("abc.consul", "r")
     assert (found.roots[0].signing_key, found.roots[0].signing_cert) == ("", "")
     off = connect_ca(server(connect_enabled=False), Authority())
-    refused = _outcome(off.roots(DCSpecificRequest(), _call("")))
+    refused = await _outcome(off.roots(DCSpecificRequest(), _call("")))
     assert refused == "Connect must be enabled in order to use this endpoint"
 
 
-def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
+async def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
     asked: list[tuple[str, Any]] = []
 
     async def ask(method: Method, request: Any) -> Any:
@@ -175,34 +171,34 @@ def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
 
     endpoints = auto_encrypt()
     request = ca.CASignRequest(datacenter="dc1", csr="agent", token="secret")
-    answer = _outcome(endpoints.sign(request, _call("")))
+    answer = await _outcome(endpoints.sign(request, _call("")))
     assert answer.issued_cert == SIGNED
     assert answer.connect_ca_roots.trust_domain == "x.consul"
     assert answer.manual_ca_roots == ["CA"]
     assert (methods.CONNECT_CA_SIGN, request) in asked
-    elsewhere = _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
+    elsewhere = await _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
     assert "mismatched datacenter (client_dc=" in elsewhere  # Consul #14832
     off = auto_encrypt(auto_encrypt=False)
     expected = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
-    assert _outcome(off.sign(request, _call(""))) == expected
+    assert await _outcome(off.sign(request, _call(""))) == expected
 
 
-def test_without_a_certificate_nothing_else_exists() -> None:
+async def test_without_a_certificate_nothing_else_exists() -> None:
     async def dispatch(method: str, _body: bytes, _peer: PeerInfo) -> list[bytes]:
         return [method.encode()]
 
     limited, peer = only_insecure(dispatch), PeerInfo(("127.0.0.1", 1))
-    assert _outcome(limited("AutoEncrypt.Sign", b"", peer)) == [b"AutoEncrypt.Sign"]
+    assert await _outcome(limited("AutoEncrypt.Sign", b"", peer)) == [b"AutoEncrypt.Sign"]
     for method in ("KVS.Get", "ConnectCA.Sign", "ConnectCA.Roots", "AutoEncrypt.Other", ""):
-        assert _outcome(limited(method, b"", peer)) == f"rpc: can't find service {method}"
+        assert await _outcome(limited(method, b"", peer)) == f"rpc: can't find service {method}"
 
 
-def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
+async def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
     async def ask(_method: Method, _request: Any) -> Any:
         return ca.IssuedCert(service_uri="spiffe://x.consul/ns/default/dc/dc1/svc/web")
 
     context = server()
     context.call = ask
-    assert "must be an agent ID" in _outcome(
+    assert "must be an agent ID" in await _outcome(
         AutoEncryptEndpoints(context, None).sign(ca.CASignRequest(), _call(""))
     )

@@ -19,7 +19,10 @@ from proconsul.mesh.ca.handover import awaited_datacenters
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from tests.support.authority_support import Datacenter, accepted, run
+from tests.support.authority_support import Datacenter, accepted
+
+pytestmark = pytest.mark.deadline(20)
+
 
 HOUR_NS = 3_600_000_000_000
 
@@ -93,104 +96,85 @@ async def promote(primary: Member, members: list[Member], killed_after: int = -1
 
 
 @pytest.mark.parametrize("commands", range(4))
-def test_a_promotion_and_its_reversal_survive_a_killed_leader_at_every_step(commands: int) -> None:
-    async def test() -> None:
-        members = dc1, dc2, _ = await federation()
-        first_leaf = await dc1.leaf()
-        await promote(dc2, members, commands)
-        await promote(dc1, members, commands)
-        assert len(dc2.root_ids) == 3
-        assert accepted(*first_leaf, dc2.roots_pem)
-
-    run(test())
+async def test_a_promotion_and_its_reversal_survive_a_killed_leader_at_every_step(
+    commands: int,
+) -> None:
+    members = dc1, dc2, _ = await federation()
+    first_leaf = await dc1.leaf()
+    await promote(dc2, members, commands)
+    await promote(dc1, members, commands)
+    assert len(dc2.root_ids) == 3
+    assert accepted(*first_leaf, dc2.roots_pem)
 
 
 @pytest.mark.parametrize("winner", range(3))
-def test_competing_promotions_end_under_the_winners_root(winner: int) -> None:
-    async def test() -> None:
-        members = _, dc2, dc3 = await federation()
-        await dc2.follow(dc2)
-        await dc3.follow(dc3)
-        assert await dc2.awaited() == ["dc1", "dc3"]
-        await promote(members[winner], members)
-
-    run(test())
+async def test_competing_promotions_end_under_the_winners_root(winner: int) -> None:
+    members = _, dc2, dc3 = await federation()
+    await dc2.follow(dc2)
+    await dc3.follow(dc3)
+    assert await dc2.awaited() == ["dc1", "dc3"]
+    await promote(members[winner], members)
 
 
-def test_a_silent_datacenter_is_awaited_for_half_the_life_of_a_leaf() -> None:
-    async def test() -> None:
-        dc1, dc2, dc3 = await federation()
-        dc1.is_silent = True
-        await dc2.follow(dc2)
-        await dc3.follow(dc2)
-        dc2.now_ns += 35 * HOUR_NS
-        assert await dc2.awaited() == await dc3.awaited() == ["dc1"]
-        dc2.now_ns += HOUR_NS
-        assert await dc2.awaited() == []
-
-    run(test())
+async def test_a_silent_datacenter_is_awaited_for_half_the_life_of_a_leaf() -> None:
+    dc1, dc2, dc3 = await federation()
+    dc1.is_silent = True
+    await dc2.follow(dc2)
+    await dc3.follow(dc2)
+    dc2.now_ns += 35 * HOUR_NS
+    assert await dc2.awaited() == await dc3.awaited() == ["dc1"]
+    dc2.now_ns += HOUR_NS
+    assert await dc2.awaited() == []
 
 
-def test_a_rotation_during_a_handover_waits_only_for_datacenters_that_respond() -> None:
-    async def test() -> None:
-        dc1, dc2, dc3 = await federation()
-        dc1.is_silent = True
-        await dc2.follow(dc2)
-        await dc2.rotate()
-        assert await dc2.awaited() == ["dc3"]
-        await promote(dc2, [dc2, dc3])
-
-    run(test())
+async def test_a_rotation_during_a_handover_waits_only_for_datacenters_that_respond() -> None:
+    dc1, dc2, dc3 = await federation()
+    dc1.is_silent = True
+    await dc2.follow(dc2)
+    await dc2.rotate()
+    assert await dc2.awaited() == ["dc3"]
+    await promote(dc2, [dc2, dc3])
 
 
-def test_a_datacenter_of_another_mesh_trusts_the_root_before_it_changes_its_domain() -> None:
-    async def test() -> None:
-        dc1, dc2, _ = await federation()
-        dc2.is_silent, dc4 = True, Member("dc4", dc1.federation)
-        await dc4.follow(dc4)
-        own_roots, own_domain = dc4.roots_pem, dc4.ca.provider().trust
-        await dc4.follow(dc1)
-        assert dc4.ca.provider().trust == own_domain
-        assert accepted(*await dc4.leaf(), own_roots)
-        assert accepted(*await dc1.leaf(), dc4.roots_pem)
-        assert await dc4.awaited() == []
-        await dc4.follow(dc1, finish=True)
-        assert dc4.ca.provider().trust == dc1.ca.provider().trust
-        assert accepted(*await dc4.leaf(), dc1.roots_pem)
-
-    run(test())
+async def test_a_datacenter_of_another_mesh_trusts_the_root_before_it_changes_its_domain() -> None:
+    dc1, dc2, _ = await federation()
+    dc2.is_silent, dc4 = True, Member("dc4", dc1.federation)
+    await dc4.follow(dc4)
+    own_roots, own_domain = dc4.roots_pem, dc4.ca.provider().trust
+    await dc4.follow(dc1)
+    assert dc4.ca.provider().trust == own_domain
+    assert accepted(*await dc4.leaf(), own_roots)
+    assert accepted(*await dc1.leaf(), dc4.roots_pem)
+    assert await dc4.awaited() == []
+    await dc4.follow(dc1, finish=True)
+    assert dc4.ca.provider().trust == dc1.ca.provider().trust
+    assert accepted(*await dc4.leaf(), dc1.roots_pem)
 
 
-def test_an_intermediate_that_was_mistaken_for_the_root_is_repaired() -> None:
-    async def test() -> None:
-        members = _, dc2, _ = await federation()
-        provider = dc2.ca.provider()
-        assert provider.state is not None
-        await provider.save(replace(provider.state, id=replace(provider, is_primary=True).id))
-        await provider.forget()
-        await promote(dc2, members)
-
-    run(test())
+async def test_an_intermediate_that_was_mistaken_for_the_root_is_repaired() -> None:
+    members = _, dc2, _ = await federation()
+    provider = dc2.ca.provider()
+    assert provider.state is not None
+    await provider.save(replace(provider.state, id=replace(provider, is_primary=True).id))
+    await provider.forget()
+    await promote(dc2, members)
 
 
 @pytest.mark.parametrize("was_rotated", [False, True])
-def test_a_configured_root_is_kept_only_while_it_is_the_active_one(was_rotated: bool) -> None:
-    async def test() -> None:
-        members = dc1, dc2, dc3 = await federation()
-        state = dc1.ca.provider().state
-        assert state is not None
-        await dc2.rotate(PrivateKey=state.private_key, RootCert=state.root_cert)
-        if was_rotated:
-            await dc1.rotate()
-        for secondary in (dc2, dc3):
-            await secondary.follow(dc1)
-        await promote(dc2, members)
-        assert (dc2.ca.active_root().root_cert != state.root_cert) == was_rotated
-
-    run(test())
+async def test_a_configured_root_is_kept_only_while_it_is_the_active_one(was_rotated: bool) -> None:
+    members = dc1, dc2, dc3 = await federation()
+    state = dc1.ca.provider().state
+    assert state is not None
+    await dc2.rotate(PrivateKey=state.private_key, RootCert=state.root_cert)
+    if was_rotated:
+        await dc1.rotate()
+    for secondary in (dc2, dc3):
+        await secondary.follow(dc1)
+    await promote(dc2, members)
+    assert (dc2.ca.active_root().root_cert != state.root_cert) == was_rotated
 
 
-def test_mesh_why_judges_the_key_that_signs_and_not_the_active_root() -> None:
+async def test_mesh_why_judges_the_key_that_signs_and_not_the_active_root() -> None:
     async def verdict(ours: Member, theirs: Member) -> str:
         call = MeshCall("web", "api", ours.datacenter)
         facts = Facts(call, None, False, datetime.fromtimestamp(time.time() + 60, UTC))  # type: ignore[arg-type]
@@ -201,14 +185,11 @@ def test_mesh_why_judges_the_key_that_signs_and_not_the_active_root() -> None:
             )
         return certificates_hop(facts, theirs.datacenter).verdict
 
-    async def test() -> None:
-        _, dc2, dc3 = await federation()
-        await dc2.follow(dc2)
-        assert await verdict(dc2, dc3) == "works"
-        await dc2.follow(dc2, finish=True)
-        assert not accepted(*await dc2.leaf(), dc3.roots_pem)
-        assert await verdict(dc2, dc3) == await verdict(dc3, dc2) == "fails"
-        await dc3.follow(dc2)
-        assert await verdict(dc2, dc3) == "works"
-
-    run(test())
+    _, dc2, dc3 = await federation()
+    await dc2.follow(dc2)
+    assert await verdict(dc2, dc3) == "works"
+    await dc2.follow(dc2, finish=True)
+    assert not accepted(*await dc2.leaf(), dc3.roots_pem)
+    assert await verdict(dc2, dc3) == await verdict(dc3, dc2) == "fails"
+    await dc3.follow(dc2)
+    assert await verdict(dc2, dc3) == "works"

@@ -9,7 +9,8 @@ import asyncio
 import pkgutil
 import random
 import time
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -84,20 +85,17 @@ class Agent:
             await changed.wait()
 
 
-def _run(test: Any, **settings: Any) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(20), TaskScope("test") as scope:
-            primary = Datacenter("dc1", **{**SHORT, **settings})
-            primary.now_ns = time.time_ns()
-            await primary.ca.initialize_primary()
-            await test(Agent(primary, scope))
-
-    coming: Coroutine[Any, Any, None] = bounded()
-    asyncio.run(coming)
+@asynccontextmanager
+async def _running_agent(**settings: Any) -> AsyncIterator[Agent]:
+    async with asyncio.timeout(20), TaskScope("test") as scope:
+        primary = Datacenter("dc1", **{**SHORT, **settings})
+        primary.now_ns = time.time_ns()
+        await primary.ca.initialize_primary()
+        yield Agent(primary, scope)
 
 
-def test_one_leaf_for_all_who_ask() -> None:
-    async def test(agent: Agent) -> None:
+async def test_one_leaf_for_all_who_ask() -> None:
+    async with _running_agent() as agent:
         found = await asyncio.gather(*(agent.leaves.get(WEB) for _ in range(5)))
         assert agent.signed == 1
         assert {one.cert.cert_pem for one in found} == {found[0].cert.cert_pem}
@@ -111,14 +109,12 @@ def test_one_leaf_for_all_who_ask() -> None:
         assert agent.signed == 2
         assert "PRIVATE" not in repr(WEB)
 
-    _run(test)
-
 
 @pytest.mark.parametrize(
     "work",
     ["proconsul.mesh.ca.leaf.signing_request", "proconsul.pki.certificates.requested_names"],
 )
-def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
+async def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
     monkeypatch: pytest.MonkeyPatch, work: str
 ) -> None:
     real = pkgutil.resolve_name(work)
@@ -132,18 +128,16 @@ def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
         running.pop()
         return real(*arguments)
 
-    async def test(agent: Agent) -> None:
+    async with _running_agent() as agent:
         monkeypatch.setattr(work, slowly)
         await asyncio.gather(*(agent.leaves.get(LeafRequest("dc1", name)) for name in "abcd"))
-
-    _run(test)
     assert max(counts) == 1
 
 
-def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
+async def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def test(agent: Agent) -> None:
+    async with _running_agent() as agent:
         monkeypatch.setattr(module, "ENTRIES_MAX", 3)
         first = (await agent.leaves.get(WEB)).cert
         watching = asyncio.create_task(agent.leaves.get(WEB, first.modify_index, 10))
@@ -153,24 +147,20 @@ def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
         assert [cert.service for cert, _ in agent.leaves.of_services()] == ["web", "c", "d"]
         watching.cancel()
 
-    _run(test)
 
-
-def test_a_full_agent_keeps_the_leaves_that_are_being_signed(
+async def test_a_full_agent_keeps_the_leaves_that_are_being_signed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def test(agent: Agent) -> None:
+    async with _running_agent() as agent:
         monkeypatch.setattr(module, "ENTRIES_MAX", 2)
         requests = (agent.leaves.get(LeafRequest("dc1", service=name)) for name in "abc")
         *_, refusal = await asyncio.gather(*requests, return_exceptions=True)
         assert "being watched or signed" in str(refusal)
         assert [cert.service for cert, _ in agent.leaves.of_services()] == ["a", "b"]
 
-    _run(test)
 
-
-def test_it_is_renewed_after_half_of_its_life() -> None:
-    async def test(agent: Agent) -> None:
+async def test_it_is_renewed_after_half_of_its_life() -> None:
+    async with _running_agent() as agent:
         first = (await agent.leaves.get(WEB)).cert
         waiting = asyncio.create_task(agent.leaves.get(WEB, first.modify_index, 10))
         await until(lambda: agent.waiting)
@@ -185,11 +175,9 @@ def test_it_is_renewed_after_half_of_its_life() -> None:
         assert renewed.modify_index > first.modify_index
         assert renewed.private_key_pem != first.private_key_pem
 
-    _run(test)
 
-
-def test_an_expired_one_is_never_given() -> None:
-    async def test(agent: Agent) -> None:
+async def test_an_expired_one_is_never_given() -> None:
+    async with _running_agent() as agent:
         first = (await agent.leaves.get(WEB)).cert
         agent.primary.now_ns += 2 * 3600 * 10**9
         assert (await agent.leaves.get(WEB)).cert != first
@@ -198,11 +186,9 @@ def test_an_expired_one_is_never_given() -> None:
         with pytest.raises(ProconsulError, match="no servers"):
             await agent.leaves.get(WEB)
 
-    _run(test)
 
-
-def test_a_rotation_brings_a_new_one_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def test(agent: Agent) -> None:
+async def test_a_rotation_brings_a_new_one_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with _running_agent() as agent:
         monkeypatch.setattr(module, "SPREAD_S", 0.05)
         first = (await agent.leaves.get(WEB)).cert
         waiting = asyncio.create_task(agent.leaves.get(WEB, first.modify_index, 10))
@@ -214,8 +200,6 @@ def test_a_rotation_brings_a_new_one_soon(monkeypatch: pytest.MonkeyPatch) -> No
         new_root = agent.primary.ca.active_root().root_cert
         assert accepted(renewed, renewed.private_key_pem, new_root)
 
-    _run(test)
-
 
 async def _ticking(primary: Datacenter) -> None:
     while True:
@@ -223,8 +207,8 @@ async def _ticking(primary: Datacenter) -> None:
         await asyncio.sleep(0.005)
 
 
-def test_one_of_a_removed_root_is_replaced_before_it_is_given() -> None:
-    async def test(agent: Agent) -> None:
+async def test_one_of_a_removed_root_is_replaced_before_it_is_given() -> None:
+    async with _running_agent() as agent:
         primary = agent.primary
         first = (await agent.leaves.get(WEB)).cert
         await primary.rotate(PrivateKey=key_pem_of(generate()), **SHORT)
@@ -237,11 +221,9 @@ def test_one_of_a_removed_root_is_replaced_before_it_is_given() -> None:
         assert fresh.cert != first
         assert accepted(fresh.cert, fresh.cert.private_key_pem, only[0].root_cert)
 
-    _run(test)
 
-
-def test_a_refusal_keeps_the_present_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def test(agent: Agent) -> None:
+async def test_a_refusal_keeps_the_present_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with _running_agent() as agent:
         monkeypatch.setattr(module, "SPREAD_S", 0.02)
         first = (await agent.leaves.get(WEB)).cert
         agent.failure = ProconsulError(module.RATE_LIMITED)
@@ -255,11 +237,9 @@ def test_a_refusal_keeps_the_present_one(monkeypatch: pytest.MonkeyPatch) -> Non
         assert (await waiting).cert != first
         clock.cancel()
 
-    _run(test)
 
-
-def test_without_permissions_there_is_none() -> None:
-    async def test(agent: Agent) -> None:
+async def test_without_permissions_there_is_none() -> None:
+    async with _running_agent() as agent:
         agent.failure = ProconsulError("Permission denied")
         for _ in range(2):
             with pytest.raises(ProconsulError, match="Permission denied"):
@@ -268,20 +248,16 @@ def test_without_permissions_there_is_none() -> None:
         with pytest.raises(ProconsulError, match="URI must be either service or agent"):
             await agent.leaves.get(LeafRequest("dc1"))
 
-    _run(test)
-
 
 @pytest.mark.parametrize("jump_s", [7200, -7200])
-def test_a_waiting_proxy_gets_a_new_leaf_when_the_clock_jumps_out_of_its_life(
+async def test_a_waiting_proxy_gets_a_new_leaf_when_the_clock_jumps_out_of_its_life(
     monkeypatch: pytest.MonkeyPatch, jump_s: int
 ) -> None:
-    async def test(agent: Agent) -> None:
+    monkeypatch.setattr(module, "CLOCK_CHECK_S", 0.2)
+    async with _running_agent() as agent:
         agent.primary.now_ns += 86_400 * 10**9  # so that the root is valid after both jumps
         first = (await agent.leaves.get(WEB)).cert
         waiting = asyncio.create_task(agent.leaves.get(WEB, first.modify_index))
         await until(lambda: agent.waiting)
         agent.primary.now_ns += jump_s * 10**9
         assert (await waiting).cert != first
-
-    monkeypatch.setattr(module, "CLOCK_CHECK_S", 0.2)
-    _run(test)

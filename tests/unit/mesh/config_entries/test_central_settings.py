@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -176,11 +175,11 @@ def test_a_native_service_needs_a_port_or_a_socket() -> None:
     assert not check_service(c.NodeService(connect=native, socket_path="/a"))
 
 
-def test_an_instance_from_before_a_stricter_rule_can_still_turn_critical() -> None:
+async def test_an_instance_from_before_a_stricter_rule_can_still_turn_critical() -> None:
     server, native = Datacenter("dc1"), c.ServiceConnect(native=True)
     service = c.NodeService(id="old", service="old", connect=native, weights=c.Weights(1, 1))
     request = c.RegisterRequest(node="n1", address="10.0.0.1", service=service)
-    asyncio.run(server.apply(MessageType.REGISTER, request))
+    await server.apply(MessageType.REGISTER, request)
     check = c.HealthCheck(check_id="up", service_id="old", status=c.CRITICAL)
     server.call(methods.CATALOG_REGISTER, replace(request, check=check))
     found = server.call(methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="old"))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
@@ -18,11 +16,12 @@ from proconsul.rpc import methods
 from proconsul.state.fsm import Fsm
 from proconsul.state.restore import split_records
 from proconsul.util.errors import ProconsulError
-from tests.support.enrolment_support import ROOT, Cluster, with_primary
+from tests.support.enrolment_support import ROOT, Cluster, started_primary
 from tests.support.http_in_memory import HttpInMemory
 
+cluster = pytest.fixture(started_primary, name="cluster")
 
-@with_primary
+
 async def test_a_kept_entry_can_be_deleted_but_not_written(cluster: Cluster) -> None:
     server, kind = cluster.first, "inline-certificate"
 
@@ -41,7 +40,6 @@ async def test_a_kept_entry_can_be_deleted_but_not_written(cluster: Cluster) -> 
     assert not server.store.tables.kept
 
 
-@with_primary
 async def test_the_proxies_of_consul_get_the_denials_of_peers(cluster: Cluster) -> None:
     sources = [c.SourceIntention(name=name, action=name, peer="east") for name in ("allow", "deny")]
     for name in ("db", "*"):
@@ -71,20 +69,16 @@ def test_our_own_kind_survives_a_snapshot_in_a_record_that_cannot_stop_consul() 
 
 
 @pytest.mark.parametrize(("acls", "statuses"), [(False, [501, 501, 404]), (True, [200, 404, 404])])
-def test_kept_entries_are_named_to_their_readers(acls: bool, statuses: list[int]) -> None:
+async def test_kept_entries_are_named_to_their_readers(acls: bool, statuses: list[int]) -> None:
     kind = "inline-certificate"
     entry, path = to_delete(kind, "edge", 0), f"/v1/config/{kind}"
-
-    async def run() -> None:
-        server = HttpInMemory(acls=acls, has_all_reads=True)
-        token = ACLToken(accessor_id="11111111-1111-1111-1111-111111111111", secret_id="app")
-        server.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
-        assert (await server.ask(path, "app")).body.strip() == b"[]"
-        server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest(c.UPSERT, "dc1", entry))
-        responses = [await server.ask(path + name, "app") for name in ("", "/edge", "/other")]
-        assert [response.status for response in responses] == statuses
-        assert (b"edge" in responses[0].body) != acls
-
-    asyncio.run(run())
+    server = HttpInMemory(acls=acls, has_all_reads=True)
+    token = ACLToken(accessor_id="11111111-1111-1111-1111-111111111111", secret_id="app")
+    server.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
+    assert (await server.ask(path, "app")).body.strip() == b"[]"
+    server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest(c.UPSERT, "dc1", entry))
+    responses = [await server.ask(path + name, "app") for name in ("", "/edge", "/other")]
+    assert [response.status for response in responses] == statuses
+    assert (b"edge" in responses[0].body) != acls
     listed = IndexedConfigEntries(kind=kind, entries=(entry,))
     assert IndexedConfigEntries.from_wire(listed.to_wire()) == listed

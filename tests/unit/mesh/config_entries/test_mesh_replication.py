@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -145,10 +144,10 @@ def test_what_never_fits_is_an_error() -> None:
     assert [one.name for one in server.store.config_entries.all().value] == ["other"]
 
 
-def test_the_primary_is_asked_with_the_replication_token() -> None:
+async def test_the_primary_is_asked_with_the_replication_token() -> None:
     answers = {methods.CONFIG_ENTRY_LIST_ALL: SimpleNamespace(index=7, entries=())}
     server: Any = Secondary(answers=answers)
-    assert asyncio.run(ConfigEntryReplica(server).fetch(5, "secret"))[0] == 7
+    assert (await ConfigEntryReplica(server).fetch(5, "secret"))[0] == 7
     ((_, request),) = server.asked
     assert (request.token, request.min_query_index, request.require_consistent) == (
         "secret",
@@ -164,17 +163,15 @@ def test_only_secondaries_copy() -> None:
     assert replicator(Secondary()) is not None  # type: ignore[arg-type]
 
 
-def test_a_new_primary_begins_with_its_entries() -> None:
+async def test_a_new_primary_begins_with_its_entries() -> None:
     """Once, and nobody's change is undone."""
     entries = (entry("service-defaults", "a", Protocol="http"), entry("service-defaults", "b"))
     server: Any = Secondary(is_primary=True, entries=entries)
     changed = entry("service-defaults", "a", Protocol="grpc")
-    asyncio.run(
-        server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))
-    )
-    asyncio.run(bootstrap_config_entries(server))
+    await server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))
+    await bootstrap_config_entries(server)
     rows = server.store.config_entries.all().value
     assert [(one.name, one.protocol) for one in rows] == [("a", "grpc"), ("b", "")]
     other: Any = Secondary(entries=entries)
-    asyncio.run(bootstrap_config_entries(other))
+    await bootstrap_config_entries(other)
     assert other.applied == [], "secondaries copy the primary's"

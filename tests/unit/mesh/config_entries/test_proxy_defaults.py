@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService
@@ -17,15 +15,13 @@ from tests.support.http_asking import ask, make
 from tests.support.why_support import Datacenter
 
 
-def test_another_name_does_not_stand_for_global() -> None:
+async def test_another_name_does_not_stand_for_global() -> None:
     request = ConfigEntryRequest("", "dc1", ProxyConfigEntry(name="foobar"))
     for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
         with pytest.raises(ConfigEntryError, match='only "global"'):
             Datacenter("dc1").call(method, request)
     api, agent = make()
-    assert (
-        b'only "global"' in asyncio.run(ask(api, "DELETE", "/v1/config/proxy-defaults/foobar")).body
-    )
+    assert b'only "global"' in (await ask(api, "DELETE", "/v1/config/proxy-defaults/foobar")).body
     assert not agent.calls
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -60,7 +59,7 @@ def test_it_is_refused_beside_a_server_of_consul(server: Any) -> None:
         write(server, "*", OPERATOR)
 
 
-def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> None:
+async def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> None:
     def lookup(rules: str = SERVICES) -> tuple[int, Any]:
         request = ServiceSpecificRequest(service_name="api", with_failover=True)
         response = server.call(methods.HEALTH_SERVICE_NODES, request, may(rules))
@@ -70,7 +69,7 @@ def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> No
     assert lookup() == (server.index, [])
     ranking = [Neighbor("dc2", 20)]
     row = SystemMetadataEntry(RANKING.key(), RANKING.encode(ranking))
-    asyncio.run(server.apply(MessageType.RECORD, row))
+    await server.apply(MessageType.RECORD, row)
     assert lookup() == (server.index, ranking)
     assert lookup(NODES + 'service "other" { policy = "read" }')[1] == []
     write(server, "api", SERVICES, "none")
@@ -80,10 +79,10 @@ def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> No
 @pytest.mark.parametrize(
     "config", [{}, {"envoy_listener_json": "{}"}, {"envoy_cluster_json": "{}"}]
 )
-def test_hand_written_envoy_json_keeps_its_chain(server: Any, config: dict[str, str]) -> None:
+async def test_hand_written_envoy_json_keeps_its_chain(server: Any, config: dict[str, str]) -> None:
     server.config = replace(server.config, connect_enabled=True)
     authority = CARequest(op="set-config", config=CAConfiguration(cluster_id="c"))
-    asyncio.run(server.apply(MessageType.CONNECT_CA, authority))
+    await server.apply(MessageType.CONNECT_CA, authority)
     request = replace(overrides_of(Upstream(config=config), "dc1", "local"), name="api")
     before = server.call(methods.DISCOVERY_CHAIN_GET, request).chain
     write(server, "*", OPERATOR)

@@ -23,7 +23,10 @@ from proconsul.rpc import methods
 from proconsul.state import restore
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
-from tests.support.replication_support import Datacenter, federated, in_virtual_time
+from tests.support.replication_support import Datacenter, federated
+
+pytestmark = pytest.mark.virtual_time
+
 
 KIND = "service-intentions"
 WEB = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}
@@ -62,7 +65,6 @@ def test_entries_decide_as_the_rows_did_or_deny_for_other_spellings(names: str) 
             assert old == new or ("A" in names and (old is True or new is False)), (pair, rows)
 
 
-@in_virtual_time
 async def test_no_denial_lapses_while_both_datacenters_migrate_under_writes() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -88,7 +90,6 @@ async def test_no_denial_lapses_while_both_datacenters_migrate_under_writes() ->
         )
 
 
-@in_virtual_time
 async def test_a_snapshot_looks_migrated_to_consul_but_not_to_us(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -108,7 +109,6 @@ async def test_a_snapshot_looks_migrated_to_consul_but_not_to_us(
         assert listed(pair.primary) == listed(consul)
 
 
-@in_virtual_time
 async def test_a_secondary_of_consul_gets_rows_as_entries_and_only_its_kinds() -> None:
     async with federated() as pair:
         await with_both_forms(pair.primary)
@@ -119,7 +119,6 @@ async def test_a_secondary_of_consul_gets_rows_as_entries_and_only_its_kinds() -
         assert entry.modify_index == response.index == pair.primary.index
 
 
-@in_virtual_time
 async def test_a_source_that_was_created_again_is_copied() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -134,7 +133,6 @@ async def test_a_source_that_was_created_again_is_copied() -> None:
         assert (listed(pair.secondary)["web"].action, pair.secondary.problems()) == ("deny", {})
 
 
-@in_virtual_time
 async def test_permissions_deny_and_are_reported_until_their_protocol_arrives() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -155,7 +153,6 @@ async def test_permissions_deny_and_are_reported_until_their_protocol_arrives() 
                 loop.cancel()
 
 
-@in_virtual_time
 async def test_permissions_with_an_inherited_protocol_survive() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -173,7 +170,6 @@ def test_an_empty_namespace_in_a_query_is_the_default_one() -> None:
     assert ixn.decides(row, "", "web") is False
 
 
-@in_virtual_time
 async def test_entries_arrive_whole_through_a_server_of_consul_that_forwards() -> None:
     async with federated() as pair:
         primary: Any = pair.primary

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -34,9 +33,9 @@ def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
     return commit(IntentionReplica(server), Remote(rows, list(entries)))
 
 
-def test_the_primary_is_asked_with_the_replication_token() -> None:
+async def test_the_primary_is_asked_with_the_replication_token() -> None:
     server: Any = Secondary(answers={methods.INTENTION_LIST: ixn.IndexedIntentions(index=8)})
-    assert asyncio.run(IntentionReplica(server).fetch(6, "secret")) == (8, Remote([], []))
+    assert await IntentionReplica(server).fetch(6, "secret") == (8, Remote([], []))
     ((_, request),) = server.asked
     assert request == DCSpecificRequest(
         datacenter="dc1",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
@@ -43,7 +42,7 @@ def test_a_negative_request_timeout_of_a_resolver_is_no_limit() -> None:
         assert (action.HasField("timeout"), action.timeout.ToNanoseconds()) == (True, 0)
 
 
-def test_the_limits_of_a_mesh_gateway_apply_to_services_but_not_to_servers() -> None:
+async def test_the_limits_of_a_mesh_gateway_apply_to_services_but_not_to_servers() -> None:
     """Consul #20945"""
     central = {"Defaults": {"Limits": {"MaxConnections": 7}}}
     defaults = ConfigEntryResponse(entry=entry("service-defaults", "gw", UpstreamConfig=central))
@@ -66,11 +65,11 @@ def test_the_limits_of_a_mesh_gateway_apply_to_services_but_not_to_servers() -> 
 
     assert {
         (name.partition(".")[0], cluster.circuit_breakers.thresholds[0].max_connections.value)
-        for name, cluster in clusters_of(asyncio.run(run())).items()
+        for name, cluster in clusters_of(await run()).items()
     } == {("db", 7), ("dc2", 7), ("server", CONNECTIONS_MAX)}
 
 
-def test_an_application_gets_its_own_protocol_and_an_exposed_path_may_have_another() -> None:
+async def test_an_application_gets_its_own_protocol_and_an_exposed_path_may_have_another() -> None:
     """Consul #18573"""
     probe = c.ExposePath(listener_port=81, path="/health", local_path_port=80)
     proxy = c.ConnectProxyConfig(
@@ -86,7 +85,7 @@ def test_an_application_gets_its_own_protocol_and_an_exposed_path_may_have_anoth
             await until(lambda: bool(seen))
             return seen[0]
 
-    clusters = clusters_of(asyncio.run(run()))
+    clusters = clusters_of(await run())
     (packed,) = clusters["local_app"].typed_extension_protocol_options.values()
     assert HttpProtocolOptions.FromString(packed.value).HasField("explicit_http_config")
     assert not clusters["exposed_cluster_80"].typed_extension_protocol_options

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -62,7 +61,7 @@ def gateway(config: dict[str, Any] | None = None, **service: Any) -> NodeService
     )
 
 
-def build(
+async def build(
     service: NodeService | None = None,
     federation: Mapping[str, Sequence[CheckServiceNode]] | None = None,
     servers: Sequence[CheckServiceNode] = (),
@@ -77,30 +76,26 @@ def build(
         for row in instances
     ]
     remote = catalog.DatacenterIndexedCheckServiceNodes(datacenter_nodes=federation)
-
-    async def run() -> MeshGatewaySnapshot:
-        async with running_agent() as agent:
-            agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, remote)
-            agent.servers.set("consul.dc1", catalog.IndexedCheckServiceNodes(nodes=list(servers)))
-            agent.servers.set(methods.INTERNAL_SERVICE_DUMP, catalog.ServiceDump(nodes=rows))
-            agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=resolvers))
-            inputs = ProxyInputs(agent.queries)
-            while True:
-                inputs.changed.clear()
-                collecting = mesh_gateway_snapshot(service or gateway(), ENVIRONMENT, inputs)
-                if snapshot := run_to_completion(inputs.compute("", collecting)):
-                    return snapshot
-                await inputs.changed.wait()
-
-    return asyncio.run(run())
+    async with running_agent() as agent:
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, remote)
+        agent.servers.set("consul.dc1", catalog.IndexedCheckServiceNodes(nodes=list(servers)))
+        agent.servers.set(methods.INTERNAL_SERVICE_DUMP, catalog.ServiceDump(nodes=rows))
+        agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=resolvers))
+        inputs = ProxyInputs(agent.queries)
+        while True:
+            inputs.changed.clear()
+            collecting = mesh_gateway_snapshot(service or gateway(), ENVIRONMENT, inputs)
+            if snapshot := run_to_completion(inputs.compute("", collecting)):
+                return snapshot
+            await inputs.changed.wait()
 
 
-def test_each_subset_of_a_resolver_has_its_own_instances() -> None:
+async def test_each_subset_of_a_resolver_has_its_own_instances() -> None:
     subsets = {
         "v1": kinds.ServiceResolverSubset("Service.Port == 81", only_passing=True),
         "wrong": kinds.ServiceResolverSubset("no filter"),
     }
-    snapshot = build(
+    snapshot = await build(
         services={"web": [instance("10.1.0.5", 80), instance("10.1.0.6", 81, "warning")]},
         resolvers=(
             kinds.ServiceResolverConfigEntry(name="Web", subsets=subsets, default_subset="v1"),
@@ -113,14 +108,14 @@ def test_each_subset_of_a_resolver_has_its_own_instances() -> None:
     }
 
 
-def test_a_gateway_with_nothing_behind_it_has_a_listener() -> None:
-    snapshot = build()
+async def test_a_gateway_with_nothing_behind_it_has_a_listener() -> None:
+    snapshot = await build()
     assert snapshot.binds == (Bind("default", "10.0.0.1", 8443),)
     assert not snapshot.wan_federation
     assert snapshot.domain == "consul"
 
 
-def test_remote_gateways_by_wan_address_and_server_traffic_to_those_that_expose() -> None:
+async def test_remote_gateways_by_wan_address_and_server_traffic_to_those_that_expose() -> None:
     meta = {"consul-wan-federation": "1"}
     tagged = {"wan": ServiceAddress(address="192.0.2.1", port=9443)}
     nodes = [
@@ -129,7 +124,7 @@ def test_remote_gateways_by_wan_address_and_server_traffic_to_those_that_expose(
         instance("", meta=meta),
         instance("10.2.0.4", status="critical", meta=meta),
     ]
-    (remote,) = build(federation={"dc2": nodes, "dc1": nodes}).datacenters
+    (remote,) = (await build(federation={"dc2": nodes, "dc1": nodes})).datacenters
     everything = (
         ClusterEndpoint("10.2.0.2", 8443),
         ClusterEndpoint("10.2.0.4", 8443, healthy=False),
@@ -140,10 +135,10 @@ def test_remote_gateways_by_wan_address_and_server_traffic_to_those_that_expose(
     assert remote == RemoteDatacenter("dc2", everything, exposing)
 
 
-def test_order_does_not_matter() -> None:
+async def test_order_does_not_matter() -> None:
     nodes = [instance(f"10.2.0.{n}") for n in range(1, 5)]
-    one = build(federation={"dc2": nodes, "dc3": nodes}, servers=nodes, services={"a": nodes})
-    other = build(
+    one = await build(federation={"dc2": nodes, "dc3": nodes}, servers=nodes, services={"a": nodes})
+    other = await build(
         federation={"dc3": nodes[::-1], "dc2": nodes[2:] + nodes[:3]},
         servers=nodes[::-1],
         services={"a": nodes[::-1]},
@@ -151,8 +146,8 @@ def test_order_does_not_matter() -> None:
     assert one == other
 
 
-def test_local_parts_by_lan_address_and_health() -> None:
-    snapshot = build(
+async def test_local_parts_by_lan_address_and_health() -> None:
+    snapshot = await build(
         servers=[instance("", 8300), instance("10.1.0.2", 8300, status="critical")],
         services={
             "web": [
@@ -198,11 +193,11 @@ def test_local_parts_by_lan_address_and_health() -> None:
         ({"envoy_gateway_bind_addresses": {"a": "nonsense"}}, {"10.0.0.1:8443", "0.0.0.0:8443"}),
     ],
 )
-def test_binds(config: dict[str, Any], expected: set[str]) -> None:
+async def test_binds(config: dict[str, Any], expected: set[str]) -> None:
     tagged = {
         "lan": ServiceAddress(address="10.0.0.1", port=8443),
         "wan": ServiceAddress(address="192.0.2.1", port=443),
         "name": ServiceAddress(address="gw.example.com", port=443),
     }
-    snapshot = build(service=gateway(config, tagged_addresses=tagged))
+    snapshot = await build(service=gateway(config, tagged_addresses=tagged))
     assert {f"{b.host}:{b.port}" for b in snapshot.binds} == expected

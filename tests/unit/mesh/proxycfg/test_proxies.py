@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -28,9 +28,11 @@ from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches, Inte
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.rpc import methods
-from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 from tests.support.proxy_support import Agent, chain_of, running_agent, sidecar_row
+
+pytestmark = pytest.mark.virtual_time
+
 
 GATEWAY = c.NodeService(c.MESH_GATEWAY, "gw", "mesh-gateway", address="10.0.0.1", port=8443)
 TO_DB = c.ConnectProxyConfig(
@@ -50,20 +52,16 @@ BLUE_CLUSTER = "blue.db.default.dc1.internal.t.consul"
 DUMP = methods.INTERNAL_SERVICE_DUMP
 
 
-def with_agent(test: Callable[[Agent], Awaitable[None]]) -> Callable[[], None]:
-    async def run() -> None:
-        async with running_agent() as agent:
-            agent.servers.set(
-                methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db"))
-            )
-            agent.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=[DB]))
-            entry = kinds.TerminatingGatewayConfigEntry(services=[kinds.LinkedService("*")])
-            agent.servers.set(
-                f"{methods.CONFIG_ENTRY_GET} {GATEWAY.service}", ConfigEntryResponse(entry=entry)
-            )
-            await test(agent)
-
-    return lambda: virtual_time.run(run())
+@pytest.fixture
+async def agent() -> AsyncIterator[Agent]:
+    async with running_agent() as agent:
+        agent.servers.set(methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db")))
+        agent.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=[DB]))
+        entry = kinds.TerminatingGatewayConfigEntry(services=[kinds.LinkedService("*")])
+        agent.servers.set(
+            f"{methods.CONFIG_ENTRY_GET} {GATEWAY.service}", ConfigEntryResponse(entry=entry)
+        )
+        yield agent
 
 
 async def settle() -> None:
@@ -76,7 +74,6 @@ def changes(seen: list[ResourceSet]) -> set[tuple[str, str]]:
     return {(resource.type_url, resource.name.partition(".")[0]) for resource in old ^ new}
 
 
-@with_agent
 async def test_nothing_is_given_before_our_servers_have_answered_every_query(agent: Agent) -> None:
     agent.servers.set(DUMP, NoLeaderError())
     seen = agent.serve(GATEWAY)
@@ -88,7 +85,6 @@ async def test_nothing_is_given_before_our_servers_have_answered_every_query(age
         assert len(seen) == 1
 
 
-@with_agent
 async def test_the_configuration_outlasts_the_servers_which_may_come_back_older(
     agent: Agent,
 ) -> None:
@@ -106,7 +102,6 @@ async def test_the_configuration_outlasts_the_servers_which_may_come_back_older(
     assert len(agent.servers.calls) == calls  # every query blocks again
 
 
-@with_agent
 async def test_an_upstream_that_the_token_may_not_read_holds_up_nothing(agent: Agent) -> None:
     agent.servers.set(methods.DISCOVERY_CHAIN_GET, PermissionDeniedError())
     seen = agent.serve(SIDECAR)
@@ -114,7 +109,6 @@ async def test_an_upstream_that_the_token_may_not_read_holds_up_nothing(agent: A
     assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
 
 
-@with_agent
 async def test_a_target_in_a_peer_never_leads_to_the_local_service(agent: Agent) -> None:
     redirect = kinds.ServiceResolverRedirect(peer="other")
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", redirect=redirect)
@@ -127,7 +121,6 @@ async def test_a_target_in_a_peer_never_leads_to_the_local_service(agent: Agent)
     assert not [name for name, _ in agent.servers.calls if str(name).startswith("db.")]
 
 
-@with_agent
 async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent: Agent) -> None:
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", default_subset="v1")
     with pytest.raises(ChainError) as refusal:
@@ -138,7 +131,6 @@ async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent
     assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
 
 
-@with_agent
 async def test_a_service_with_an_odd_name_does_not_hold_up_a_gateway(agent: Agent) -> None:
     link = GatewayService(gateway_kind=c.TERMINATING_GATEWAY, from_wildcard=True)
     links = [replace(link, service=c.ServiceName(name)) for name in ("a/b", "a\nb", "*", "db")]
@@ -148,7 +140,6 @@ async def test_a_service_with_an_odd_name_does_not_hold_up_a_gateway(agent: Agen
     assert list(seen[-1].of_type(CLUSTER)) == ["db.default.dc1.internal.t.consul"]
 
 
-@with_agent
 async def test_a_silent_datacenter_holds_up_nothing(agent: Agent) -> None:
     failover = {"*": kinds.ServiceResolverFailover(datacenters=["dc2"])}
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", failover=failover)
@@ -160,7 +151,6 @@ async def test_a_silent_datacenter_holds_up_nothing(agent: Agent) -> None:
     assert b"10.0.0.5" in seen[-1].of_type(ENDPOINT)["db.default.dc1.internal.t.consul"].body
 
 
-@with_agent
 async def test_a_sidecar_without_intentions_gets_no_listener(agent: Agent) -> None:
     agent.servers.set(methods.INTENTION_MATCH, PermissionDeniedError())
     seen = agent.serve(SIDECAR)
@@ -168,7 +158,6 @@ async def test_a_sidecar_without_intentions_gets_no_listener(agent: Agent) -> No
     assert not seen
 
 
-@with_agent
 async def test_a_change_of_one_service_touches_nothing_else_in_a_gateway(agent: Agent) -> None:
     agent.servers.set(DUMP, c.ServiceDump(nodes=[DB], versions={"db-proxy": (5, 1)}))
     seen = agent.serve(GATEWAY)
@@ -186,7 +175,6 @@ async def test_a_change_of_one_service_touches_nothing_else_in_a_gateway(agent: 
     assert changes(seen) == {(ENDPOINT, "db")}
 
 
-@with_agent
 async def test_a_gateway_asks_for_all_instances_if_it_lacks_an_unchanged_service(
     agent: Agent,
 ) -> None:
@@ -199,7 +187,6 @@ async def test_a_gateway_asks_for_all_instances_if_it_lacks_an_unchanged_service
     assert len(seen) == 1
 
 
-@with_agent
 async def test_proxies_share_a_query_if_they_were_registered_with_the_same_token(
     agent: Agent,
 ) -> None:
@@ -210,7 +197,6 @@ async def test_proxies_share_a_query_if_they_were_registered_with_the_same_token
     assert sorted(request.token for request in first) == ["default", "own"]
 
 
-@with_agent
 async def test_a_changed_registration_is_followed_and_its_old_queries_end(agent: Agent) -> None:
     seen = agent.serve(SIDECAR)
     await settle()
@@ -223,7 +209,6 @@ async def test_a_changed_registration_is_followed_and_its_old_queries_end(agent:
     assert len(agent.servers.calls) == calls
 
 
-@with_agent
 async def test_only_registered_proxies_are_served(agent: Agent) -> None:
     agent.state.add_service(GATEWAY)
     watching = agent.source.watch("gw", "")
@@ -236,7 +221,6 @@ async def test_only_registered_proxies_are_served(agent: Agent) -> None:
         await anext(agent.source.watch("web", ""))
 
 
-@with_agent
 async def test_an_envoy_needs_the_permission_to_write_the_service_that_it_acts_for(
     agent: Agent,
 ) -> None:
@@ -257,7 +241,6 @@ async def test_an_envoy_needs_the_permission_to_write_the_service_that_it_acts_f
     assert agent.servers.calls == []
 
 
-@with_agent
 async def test_envoys_token_reads_while_that_of_the_registration_does_not_exist(
     agent: Agent,
 ) -> None:
@@ -281,7 +264,6 @@ def link_services(agent: Agent, *names: str) -> None:
         agent.servers.set(f"{name}.dc1", c.IndexedCheckServiceNodes(nodes=[WEB]))
 
 
-@with_agent
 async def test_a_service_without_a_certificate_does_not_hold_up_a_gateway(agent: Agent) -> None:
     refusal = RemoteError("SPIFFE ID in CSR must be a service or agent ID")
     agent.servers.unsigned = {"odd": refusal, "new": NoLeaderError()}
@@ -295,7 +277,6 @@ async def test_a_service_without_a_certificate_does_not_hold_up_a_gateway(agent:
     assert changes(seen) == {(ENDPOINT, "db")}
 
 
-@with_agent
 async def test_a_restarted_agent_takes_no_service_from_a_gateway_while_nobody_signs(
     agent: Agent,
 ) -> None:
@@ -306,7 +287,6 @@ async def test_a_restarted_agent_takes_no_service_from_a_gateway_while_nobody_si
     assert not seen
 
 
-@with_agent
 async def test_a_service_cannot_take_the_name_of_a_subset_in_a_gateway(agent: Agent) -> None:
     agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=[BLUE_DB]))
     agent.servers.set(DUMP, c.ServiceDump(nodes=[sidecar_row("blue.db", "10.0.0.6"), DB]))
@@ -318,7 +298,6 @@ async def test_a_service_cannot_take_the_name_of_a_subset_in_a_gateway(agent: Ag
         assert seen[-1].problems[0].startswith("blue.db is left out: a subset")
 
 
-@with_agent
 async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(agent: Agent) -> None:
     agent.servers.set(
         methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db", BLUE_DB))
@@ -336,7 +315,6 @@ async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(ag
     assert f"{BLUE_CLUSTER}~db".encode() in to_db.body
 
 
-@with_agent
 async def test_a_sidecar_denies_all_calls_without_an_extension_that_authorizes(
     agent: Agent,
 ) -> None:
@@ -368,7 +346,6 @@ async def stop_servers(agent: Agent) -> None:
     await asyncio.sleep(600)
 
 
-@with_agent
 async def test_an_envoy_that_restarts_without_servers_gets_the_newest_state(agent: Agent) -> None:
     agent.state.add_service(SIDECAR)
     await start_envoy(agent)
@@ -382,7 +359,6 @@ async def test_an_envoy_that_restarts_without_servers_gets_the_newest_state(agen
         await start_envoy(agent)
 
 
-@with_agent
 async def test_a_proxy_is_followed_from_its_registration_to_its_removal(agent: Agent) -> None:
     _ = agent.queries.scope.spawn("standby", agent.source.run())
     agent.state.add_service(SIDECAR)
@@ -395,7 +371,6 @@ async def test_a_proxy_is_followed_from_its_registration_to_its_removal(agent: A
     assert not agent.servers.calls
 
 
-@with_agent
 async def test_state_that_its_token_may_no_longer_read_is_not_kept(agent: Agent) -> None:
     agent.state.add_service(SIDECAR)
     await start_envoy(agent)
@@ -405,7 +380,6 @@ async def test_state_that_its_token_may_no_longer_read_is_not_kept(agent: Agent)
         await start_envoy(agent)
 
 
-@with_agent
 async def test_state_that_an_envoys_token_has_read_is_kept_only_for_it(agent: Agent) -> None:
     agent.servers.deleted_tokens.add("own")
     agent.state.add_service(SIDECAR, "own")

@@ -20,25 +20,21 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse, 
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstream, IndexedImplicitUpstreams
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet
 from proconsul.rpc import methods
-from proconsul.testing import virtual_time
 from tests.support.proxy_support import chain_of, running_agent
 
 
-def resources_of(responses: dict[str, Any] | None = None, **settings: Any) -> ResourceSet:
-    async def serve() -> ResourceSet:
-        async with running_agent() as agent:
-            for query, response in (responses or {}).items():
-                agent.servers.set(query, response)
-            proxy = c.ConnectProxyConfig("web", local_service_port=80, **settings)
-            seen = agent.serve(c.NodeService(c.CONNECT_PROXY, "p", "p", port=21000, proxy=proxy))
-            await asyncio.sleep(10)
-        return seen[-1]
-
-    return virtual_time.run(serve())
+async def resources_of(responses: dict[str, Any] | None = None, **settings: Any) -> ResourceSet:
+    async with running_agent() as agent:
+        for query, response in (responses or {}).items():
+            agent.servers.set(query, response)
+        proxy = c.ConnectProxyConfig("web", local_service_port=80, **settings)
+        seen = agent.serve(c.NodeService(c.CONNECT_PROXY, "p", "p", port=21000, proxy=proxy))
+        await asyncio.sleep(10)
+    return seen[-1]
 
 
-def first_chain(listener: str, **settings: Any) -> Any:
-    listeners = resources_of(**settings).of_type(LISTENER)
+async def first_chain(listener: str, **settings: Any) -> Any:
+    listeners = (await resources_of(**settings)).of_type(LISTENER)
     (body,) = (resource.body for name, resource in listeners.items() if name.startswith(listener))
     return Listener.FromString(body).filter_chains[0]
 
@@ -46,24 +42,31 @@ def first_chain(listener: str, **settings: Any) -> Any:
 @pytest.mark.parametrize(
     ("protocol", "alpn"), [("grpc", ["h2"]), ("http2", ["h2"]), ("http", []), ("tcp", [])]
 )
-def test_the_public_listener_negotiates_http2(protocol: str, alpn: list[str]) -> None:
+@pytest.mark.virtual_time
+async def test_the_public_listener_negotiates_http2(protocol: str, alpn: list[str]) -> None:
     """Consul #14356."""
-    socket = first_chain("public", config={"protocol": protocol}).transport_socket
+    socket = (await first_chain("public", config={"protocol": protocol})).transport_socket
     context = DownstreamTlsContext.FromString(socket.typed_config.value)
     assert context.common_tls_context.alpn_protocols == alpn
 
 
-def test_a_caller_cannot_add_to_the_forwarded_certificates() -> None:
-    settings = first_chain("public", config={"protocol": "http"}).filters[-1].typed_config
+@pytest.mark.virtual_time
+async def test_a_caller_cannot_add_to_the_forwarded_certificates() -> None:
+    settings = (await first_chain("public", config={"protocol": "http"})).filters[-1].typed_config
     manager = HttpConnectionManager.FromString(settings.value)
     assert manager.forward_client_cert_details == manager.SANITIZE_SET
 
 
 @pytest.mark.parametrize(("host", "loopback"), [("0.0.0.0", "127.0.0.0"), ("::", "::1")])
-def test_an_exposed_check_needs_ipv6_only_on_such_an_address(host: str, loopback: str) -> None:
+@pytest.mark.virtual_time
+async def test_an_exposed_check_needs_ipv6_only_on_such_an_address(
+    host: str, loopback: str
+) -> None:
     """Consul #9765."""
     expose = c.ExposeConfig(paths=[c.ExposePath(21500, "/health", 80, parsed_from_check=True)])
-    match = first_chain("exposed", expose=expose, config={"bind_address": host}).filter_chain_match
+    match = (
+        await first_chain("exposed", expose=expose, config={"bind_address": host})
+    ).filter_chain_match
     assert {source.address_prefix for source in match.source_prefix_ranges} == {
         "10.0.0.1",
         "127.0.0.0",
@@ -71,7 +74,8 @@ def test_an_exposed_check_needs_ipv6_only_on_such_an_address(host: str, loopback
     }
 
 
-def test_an_instance_that_is_dialed_directly_has_the_timeout_of_its_service() -> None:
+@pytest.mark.virtual_time
+async def test_an_instance_that_is_dialed_directly_has_the_timeout_of_its_service() -> None:
     """Consul #12711."""
     resolver = from_map({"Kind": "service-resolver", "Name": "db", "ConnectTimeout": "33s"})
     proxy = c.ConnectProxyConfig(
@@ -84,20 +88,24 @@ def test_an_instance_that_is_dialed_directly_has_the_timeout_of_its_service() ->
         methods.DISCOVERY_CHAIN_GET: DiscoveryChainResponse(chain=chain_of("db", resolver)),
         "db.dc1": c.IndexedCheckServiceNodes(nodes=[instance]),
     }
-    clusters = resources_of(responses, mode=c.TRANSPARENT).of_type(CLUSTER)
+    clusters = (await resources_of(responses, mode=c.TRANSPARENT)).of_type(CLUSTER)
     direct = Cluster.FromString(clusters["passthrough~db.default.dc1.internal.t.consul"].body)
     assert direct.connect_timeout.seconds == 33
 
 
-def test_an_exposed_path_has_the_connect_timeout_of_the_application() -> None:
+@pytest.mark.virtual_time
+async def test_an_exposed_path_has_the_connect_timeout_of_the_application() -> None:
     expose = c.ExposeConfig(paths=[c.ExposePath(21500, "/health", 90)])
-    found = resources_of(expose=expose, config={"local_connect_timeout_ms": 2000}).of_type(CLUSTER)
+    found = (await resources_of(expose=expose, config={"local_connect_timeout_ms": 2000})).of_type(
+        CLUSTER
+    )
     assert Cluster.FromString(found["exposed_cluster_90"].body).connect_timeout.seconds == 2
 
 
-def test_all_permitted_inbound_connections_may_reach_the_application() -> None:
+@pytest.mark.virtual_time
+async def test_all_permitted_inbound_connections_may_reach_the_application() -> None:
     """Consul #13143."""
-    found = resources_of(config={"max_inbound_connections": 30_000}).of_type(CLUSTER)
+    found = (await resources_of(config={"max_inbound_connections": 30_000})).of_type(CLUSTER)
     (limits,) = Cluster.FromString(found["local_app"].body).circuit_breakers.thresholds
     assert limits.max_connections.value == 30_000
 

@@ -65,133 +65,123 @@ def test_invalid_settings_are_refused(fields: dict[str, Any], error: str) -> Non
         from_map({"Kind": "service-defaults", "Name": "a", **fields}).normalize().validate()
 
 
-def test_addresses_are_stored_only_once_they_are_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_addresses_are_stored_only_once_they_are_needed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(allocation, "BATCH_S", 0)
+    server = Server(server_config("s1", bootstrap=True), Metrics())
 
-    async def test() -> None:
-        server = Server(server_config("s1", bootstrap=True), Metrics())
+    async def write(kind: str, name: str, **fields: Any) -> None:
+        entry = from_map({"Kind": kind, "Name": name, **fields})
+        await server.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", entry))
 
-        async def write(kind: str, name: str, **fields: Any) -> None:
-            entry = from_map({"Kind": kind, "Name": name, **fields})
-            await server.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", entry))
+    async def assign(name: str, *addresses: str) -> v.ManualVIPsResponse:
+        request = v.ManualVIPsRequest(datacenter="dc1", service=name, manual_vips=[*addresses])
+        return await server.call(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, request)
 
-        async def assign(name: str, *addresses: str) -> v.ManualVIPsResponse:
-            request = v.ManualVIPsRequest(datacenter="dc1", service=name, manual_vips=[*addresses])
-            return await server.call(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, request)
+    async with running(server):
+        await write("service-intentions", "*", Sources=[{"Name": "web", "Action": "deny"}])
+        await write("service-intentions", "db", Sources=[{"Name": "*", "Action": "allow"}])
+        await write("service-resolver", "other")
+        assert not server.store.tables.rules.allocates_virtual_ips
+        central = {"Defaults": {"ConnectTimeoutMs": 7}}
+        await write("service-defaults", "web", Mode="transparent", UpstreamConfig=central)
+        await until(lambda: len(server.store.tables.virtual_ips) == 3)
+        assert not (await assign("missing", "10.0.0.1")).found
+        await assign("other", "10.0.0.1")
+        before = server.store.tables.virtual_ips["", "other"]
+        assert (await assign("other", "10.0.0.1")).found
+        assert server.store.tables.virtual_ips["", "other"] == before  # Consul #21909
+        assert (await assign("db", "10.0.0.1")).unassigned_from == [
+            v.AddressOwner(ServiceName("other"))
+        ]
+        request = v.ImplicitUpstreamsRequest(datacenter="dc1", service_name="web")
+        (db,) = (await server.call(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)).upstreams
+        assert db.addresses == ("240.0.0.1", "10.0.0.1")
+        assert db.settings.config == {"connect_timeout_ms": 7}
+        assert server.store.tables.nodes.keys() <= {"s1"}
 
-        async with running(server):
-            await write("service-intentions", "*", Sources=[{"Name": "web", "Action": "deny"}])
-            await write("service-intentions", "db", Sources=[{"Name": "*", "Action": "allow"}])
-            await write("service-resolver", "other")
-            assert not server.store.tables.rules.allocates_virtual_ips
-            central = {"Defaults": {"ConnectTimeoutMs": 7}}
-            await write("service-defaults", "web", Mode="transparent", UpstreamConfig=central)
-            await until(lambda: len(server.store.tables.virtual_ips) == 3)
-            assert not (await assign("missing", "10.0.0.1")).found
-            await assign("other", "10.0.0.1")
-            before = server.store.tables.virtual_ips["", "other"]
-            assert (await assign("other", "10.0.0.1")).found
-            assert server.store.tables.virtual_ips["", "other"] == before  # Consul #21909
-            assert (await assign("db", "10.0.0.1")).unassigned_from == [
-                v.AddressOwner(ServiceName("other"))
-            ]
-            request = v.ImplicitUpstreamsRequest(datacenter="dc1", service_name="web")
-            (db,) = (await server.call(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)).upstreams
-            assert db.addresses == ("240.0.0.1", "10.0.0.1")
-            assert db.settings.config == {"connect_timeout_ms": 7}
-            assert server.store.tables.nodes.keys() <= {"s1"}
-
-            former = '{"db": {"service": "db", "address": "241.2.3.4", "manual": ["10.0.0.2"]}}'
-            await server.context.set_metadata("proconsul/virtual-ips:", former)
-            await write("service-defaults", "web")
-            await until(lambda: not server.store.metadata.has_records())
-            assert server.store.tables.virtual_ips["", "db"].manual_ips == ["10.0.0.2"]
-
-    asyncio.run(test())
+        former = '{"db": {"service": "db", "address": "241.2.3.4", "manual": ["10.0.0.2"]}}'
+        await server.context.set_metadata("proconsul/virtual-ips:", former)
+        await write("service-defaults", "web")
+        await until(lambda: not server.store.metadata.has_records())
+        assert server.store.tables.virtual_ips["", "db"].manual_ips == ["10.0.0.2"]
 
 
 @pytest.mark.parametrize("is_allowed", [True, False])
-def test_bootstrap_entries_need_the_permission_for_permissive_mode_too(is_allowed: bool) -> None:
+async def test_bootstrap_entries_need_the_permission_for_permissive_mode_too(
+    is_allowed: bool,
+) -> None:
     given = (
         {"Kind": "service-defaults", "Name": "a", "MutualTLSMode": "permissive"},
         {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": is_allowed},
         {"Kind": "service-defaults", "Name": "last"},
     )
     entries = tuple(from_map(fields).normalize() for fields in given)
-
-    async def test() -> None:
-        server = Server(server_config("s1", bootstrap=True, config_entries=entries), Metrics())
-        async with running(server):
-            find = server.store.config_entries.find
-            await until(lambda: find("service-defaults", "last") is not None)
-            assert (find("service-defaults", "a") is not None) == is_allowed
-
-    asyncio.run(test())
+    server = Server(server_config("s1", bootstrap=True, config_entries=entries), Metrics())
+    async with running(server):
+        find = server.store.config_entries.find
+        await until(lambda: find("service-defaults", "last") is not None)
+        assert (find("service-defaults", "a") is not None) == is_allowed
 
 
-def test_a_check_that_misspells_its_service_does_not_prevent_the_deregistration() -> None:
-    async def test() -> None:
-        server = Server(server_config("s1", bootstrap=True), Metrics())
-        async with running(server):
-            request = c.RegisterRequest(
-                datacenter="dc1",
-                node="n",
-                address="10.0.0.1",
-                service=c.NodeService(service="api"),
-                check=c.HealthCheck(check_id="ping", service_id="API"),
-            )
-            await server.call(methods.CATALOG_REGISTER, request)
-            await allocation.enable(server.context)
-            removal = c.DeregisterRequest(datacenter="dc1", node="n", service_id="api")
-            await server.call(methods.CATALOG_DEREGISTER, removal)
-            assert server.store.tables.service("n", "api") is None
-
-    asyncio.run(test())
+async def test_a_check_that_misspells_its_service_does_not_prevent_the_deregistration() -> None:
+    server = Server(server_config("s1", bootstrap=True), Metrics())
+    async with running(server):
+        request = c.RegisterRequest(
+            datacenter="dc1",
+            node="n",
+            address="10.0.0.1",
+            service=c.NodeService(service="api"),
+            check=c.HealthCheck(check_id="ping", service_id="API"),
+        )
+        await server.call(methods.CATALOG_REGISTER, request)
+        await allocation.enable(server.context)
+        removal = c.DeregisterRequest(datacenter="dc1", node="n", service_id="api")
+        await server.call(methods.CATALOG_DEREGISTER, removal)
+        assert server.store.tables.service("n", "api") is None
 
 
-def test_a_freed_address_goes_only_to_the_service_that_had_it() -> None:
-    async def test() -> None:
-        server = Server(server_config("s1", bootstrap=True), Metrics())
+async def test_a_freed_address_goes_only_to_the_service_that_had_it() -> None:
+    server = Server(server_config("s1", bootstrap=True), Metrics())
 
-        def address(name: str) -> str:
-            return server.store.tables.virtual_ips["", name].address
+    def address(name: str) -> str:
+        return server.store.tables.virtual_ips["", name].address
 
-        async def write(kind: str, name: str, op: str = "", **fields: Any) -> None:
-            entry = from_map({"Kind": kind, "Name": name, **fields})
-            method: Any = methods.CONFIG_ENTRY_DELETE if op else methods.CONFIG_ENTRY_APPLY
-            await server.call(method, ConfigEntryRequest(op, "dc1", entry))
+    async def write(kind: str, name: str, op: str = "", **fields: Any) -> None:
+        entry = from_map({"Kind": kind, "Name": name, **fields})
+        method: Any = methods.CONFIG_ENTRY_DELETE if op else methods.CONFIG_ENTRY_APPLY
+        await server.call(method, ConfigEntryRequest(op, "dc1", entry))
 
-        async def register(name: str) -> str:
-            service = c.NodeService(service=name, port=1, connect=c.ServiceConnect(native=True))
-            request = c.RegisterRequest(datacenter="dc1", node=name, address="::1", service=service)
-            await server.call(methods.CATALOG_REGISTER, request)
-            return address(name)
+    async def register(name: str) -> str:
+        service = c.NodeService(service=name, port=1, connect=c.ServiceConnect(native=True))
+        request = c.RegisterRequest(datacenter="dc1", node=name, address="::1", service=service)
+        await server.call(methods.CATALOG_REGISTER, request)
+        return address(name)
 
-        async def remove(name: str) -> None:
-            request = c.DeregisterRequest(datacenter="dc1", node=name)
-            await server.call(methods.CATALOG_DEREGISTER, request)
+    async def remove(name: str) -> None:
+        request = c.DeregisterRequest(datacenter="dc1", node=name)
+        await server.call(methods.CATALOG_DEREGISTER, request)
 
-        async with running(server):
-            await write("proxy-defaults", "global", Config={"protocol": "http"})
-            await allocation.enable(server.context)
-            everything = [{"Name": "*"}]
-            await write("terminating-gateway", "out", Services=everything)
-            listener = {"Port": 80, "Protocol": "http", "Services": everything}
-            await write("ingress-gateway", "in", Listeners=[listener])
-            used = [await register("a")]
-            await remove("a")
-            assert [await register("a")] == used
-            await remove("a")
-            used.append(await register("b"))
-            used.append((await asyncio.gather(remove("b"), register("c")))[1])
-            await remove("c")
-            await write("service-defaults", "d")
-            used.append(address("d"))
-            await write("service-defaults", "d", "delete")
-            server.store.tables.former_owners.clear()  # as after a restore
-            used.append(await register("e"))
-            assert len(set(used)) == 5
-            t = server.store.tables
-            assert "reservation" not in repr((t.virtual_ips, t.gateway_services, t.nodes, t.index))
-
-    asyncio.run(test())
+    async with running(server):
+        await write("proxy-defaults", "global", Config={"protocol": "http"})
+        await allocation.enable(server.context)
+        everything = [{"Name": "*"}]
+        await write("terminating-gateway", "out", Services=everything)
+        listener = {"Port": 80, "Protocol": "http", "Services": everything}
+        await write("ingress-gateway", "in", Listeners=[listener])
+        used = [await register("a")]
+        await remove("a")
+        assert [await register("a")] == used
+        await remove("a")
+        used.append(await register("b"))
+        used.append((await asyncio.gather(remove("b"), register("c")))[1])
+        await remove("c")
+        await write("service-defaults", "d")
+        used.append(address("d"))
+        await write("service-defaults", "d", "delete")
+        server.store.tables.former_owners.clear()  # as after a restore
+        used.append(await register("e"))
+        assert len(set(used)) == 5
+        t = server.store.tables
+        assert "reservation" not in repr((t.virtual_ips, t.gateway_services, t.nodes, t.index))

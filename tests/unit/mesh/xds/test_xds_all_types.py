@@ -52,7 +52,7 @@ class Client:
         return kind, names, gone
 
 
-def test_destinations_come_before_what_leads_there_and_go_after_it(
+async def test_destinations_come_before_what_leads_there_and_go_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(subscriptions, "ENTRANCE_WAIT_S_MAX", 60.0)  # on a busy machine, too
@@ -66,28 +66,25 @@ def test_destinations_come_before_what_leads_there_and_go_after_it(
         while True:
             yield await targets.get()
 
-    async def main() -> None:
-        async with serving(watch) as (_, dial):
-            client = Client(dial())
-            await client.start()
-            targets.put_nowait(https_proxy(("::1", 1), "a", ClusterEndpoint("::1", 2), files))
-            assert await client.pushes(5) == [
-                (CLUSTER, ["a"], []),
-                (ENDPOINT, ["a"], []),
-                (LISTENER, [NAME], []),
-                (SECRET, [NAME], []),
-                (ROUTE, [NAME], []),
-            ]
-            targets.put_nowait(https_proxy(("::1", 3), "b", ClusterEndpoint("::1", 4), renewed))
-            assert await client.pushes(6) == [
-                (CLUSTER, ["b"], []),
-                (SECRET, [NAME], []),
-                (ENDPOINT, ["b"], []),
-                (LISTENER, [NAME], []),
-                (ROUTE, [NAME], []),
-                (CLUSTER, [], ["a"]),
-            ]
-            targets.put_nowait(ResourceSet())
-            assert await client.pushes(2) == [(LISTENER, [], [NAME]), (CLUSTER, [], ["b"])]
-
-    asyncio.run(main())
+    async with serving(watch) as (_, dial):
+        client = Client(dial())
+        await client.start()
+        targets.put_nowait(https_proxy(("::1", 1), "a", ClusterEndpoint("::1", 2), files))
+        assert await client.pushes(5) == [
+            (CLUSTER, ["a"], []),
+            (ENDPOINT, ["a"], []),
+            (LISTENER, [NAME], []),
+            (SECRET, [NAME], []),
+            (ROUTE, [NAME], []),
+        ]
+        targets.put_nowait(https_proxy(("::1", 3), "b", ClusterEndpoint("::1", 4), renewed))
+        assert await client.pushes(6) == [
+            (CLUSTER, ["b"], []),
+            (SECRET, [NAME], []),
+            (ENDPOINT, ["b"], []),
+            (LISTENER, [NAME], []),
+            (ROUTE, [NAME], []),
+            (CLUSTER, [], ["a"]),
+        ]
+        targets.put_nowait(ResourceSet())
+        assert await client.pushes(2) == [(LISTENER, [], [NAME]), (CLUSTER, [], ["b"])]

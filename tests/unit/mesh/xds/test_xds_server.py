@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import grpc
 import grpc.aio
 import pytest
-import uvloop
 from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
@@ -21,6 +21,7 @@ from proconsul.mesh.xds.stream import ResourceWatch
 from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.event_loops import on_both_loops
 
 RESOURCES = ResourceSet.of(
     [XdsResource(CLUSTER, "a", "1", b"cluster"), XdsResource(LISTENER, "here", "1", b"listener")]
@@ -74,13 +75,11 @@ async def serving(watch: ResourceWatch, **config: Any) -> AsyncIterator[tuple[Xd
         await server.stop()
 
 
-def run(scenario: Scenario, loop: Callable[..., Any] = asyncio.run, **config: Any) -> None:
-    async def main() -> None:
-        source = Source()
-        async with serving(source.watch, **config) as (server, dial):
-            await scenario(server, source, dial)
-
-    loop(main())
+@asynccontextmanager
+async def xds_server(**config: Any) -> AsyncIterator[tuple[XdsServer, Source, Dial]]:
+    source = Source()
+    async with serving(source.watch, **config) as (server, dial):
+        yield server, source, dial
 
 
 def request(type_url: str = CLUSTER, proxy_id: str = "", **fields: Any) -> Any:
@@ -102,13 +101,12 @@ async def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
     [b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))],
     ids=["nothing", "a handshake"],
 )
-def test_a_connection_without_a_stream_is_closed(
+async def test_a_connection_without_a_stream_is_closed(
     sent: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proconsul.mesh.xds.server.HANDSHAKE_S", 0.5)
     monkeypatch.setattr("proconsul.mesh.xds.server.IDLE_S", 0.5)
-
-    async def scenario(server: XdsServer, _source: Source, _dial: Dial) -> None:
+    async with xds_server() as (server, _, _):
         reader, writer = await asyncio.open_connection("127.0.0.1", server.ports[0])
         writer.write(sent)
         # If the server neither closes nor announces that it will, the time limit of `serving` fails the test.
@@ -116,12 +114,10 @@ def test_a_connection_without_a_stream_is_closed(
             while (data := await reader.read(4096)) and b"max_idle" not in data:
                 pass
 
-    run(scenario)
 
-
-@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_stream_from_start_to_end(loop: Callable[..., Any]) -> None:
-    async def scenario(server: XdsServer, source: Source, dial: Dial) -> None:
+@on_both_loops
+async def test_stream_from_start_to_end() -> None:
+    async with xds_server() as (server, source, dial):
         call = dial(metadata=(("x-consul-token", "secret"),))
         await call.write(request(proxy_id="gw"))
         clusters = await call.read()
@@ -141,20 +137,15 @@ def test_stream_from_start_to_end(loop: Callable[..., Any]) -> None:
         assert (server.refusals, source.closed) == (1, 1)
         assert source.token == "secret"
 
-    run(scenario, loop)
 
-
-def test_what_strangers_ask_for_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_strangers_ask_for_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     handled: list[DeltaRequest] = []
     monkeypatch.setattr(Subscriptions, "handle", lambda _self, request: handled.append(request))
-
-    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+    async with xds_server() as (_, _, dial):
         call = dial()
         await call.write(request(proxy_id="denied", resource_names_subscribe=["a"]))
         assert (await status_of(call))[0] is grpc.StatusCode.PERMISSION_DENIED
         assert handled == []
-
-    run(scenario)
 
 
 async def ended(server: XdsServer) -> None:
@@ -175,8 +166,8 @@ async def ended(server: XdsServer) -> None:
         ("", grpc.StatusCode.INVALID_ARGUMENT, "node id"),
     ],
 )
-def test_the_status_says_why(proxy_id: str, code: grpc.StatusCode, text: str) -> None:
-    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+async def test_the_status_says_why(proxy_id: str, code: grpc.StatusCode, text: str) -> None:
+    async with xds_server() as (server, _, dial):
         call = dial()
         await call.write(request(proxy_id=proxy_id))
         found, details = await status_of(call)
@@ -184,11 +175,10 @@ def test_the_status_says_why(proxy_id: str, code: grpc.StatusCode, text: str) ->
         assert text in details
         await ended(server)
 
-    run(scenario)
 
-
-def test_streams_are_limited() -> None:
-    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+async def test_streams_are_limited() -> None:
+    # One more than served may connect, so that the refusal can say why.
+    async with xds_server(streams_max=1) as (server, _, dial):
         first = dial()
         await first.write(request(proxy_id="gw"))
         await first.read()
@@ -198,13 +188,11 @@ def test_streams_are_limited() -> None:
         assert found is grpc.StatusCode.RESOURCE_EXHAUSTED
         first.cancel()
 
-    # One more than served may connect, so that the refusal can say why.
-    run(scenario, streams_max=1)
-
 
 @pytest.mark.parametrize("sends_request", [True, False])
-def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -> None:
-    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+async def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -> None:
+    async with xds_server(streams_max=2, acls=True) as (server, _, dial):
+
         async def connected(token: str, *, asks: bool = True) -> Any:
             call = dial(metadata=((xds_stream.TOKEN_KEY, token),))
             if asks:
@@ -224,11 +212,9 @@ def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -
         honest.cancel()
         await until(lambda: server.shared.slots.used == 0)
 
-    run(scenario, streams_max=2, acls=True)
 
-
-def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
-    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+async def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
+    async with xds_server(streams_max=2) as (_, _, dial):
         proxies = [dial(), dial()]
         for proxy in proxies:
             await proxy.write(request(proxy_id="gw"))
@@ -237,14 +223,11 @@ def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
         assert (await status_of(stranger))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert all(proxy.cancel() for proxy in proxies), "they were still connected"
 
-    run(scenario, streams_max=2)
 
-
-def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_MAX", 1)
     monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.3)
-
-    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+    async with xds_server() as (server, _, dial):
         silent = dial()
         await until(lambda: server.streams == 1)
         proxy = dial()
@@ -253,20 +236,16 @@ def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch
         assert server.streams == 1  # the silent one had to go first
         assert (await status_of(silent))[0] is grpc.StatusCode.DEADLINE_EXCEEDED
 
-    run(scenario)
 
-
-def test_port_in_use_is_an_error_that_names_it() -> None:
-    async def scenario(server: XdsServer, source: Source, _dial: Dial) -> None:
+async def test_port_in_use_is_an_error_that_names_it() -> None:
+    async with xds_server() as (server, source, _):
         bind = f"127.0.0.1:{server.ports[0]}"
         with pytest.raises(ProconsulError, match=bind):
             await XdsServer(XdsConfig(binds=(bind,)), source.watch).start()
 
-    run(scenario)
 
-
-def test_stop_ends_streams() -> None:
-    async def scenario(server: XdsServer, source: Source, dial: Dial) -> None:
+async def test_stop_ends_streams() -> None:
+    async with xds_server(stop_grace_s=0.05) as (server, source, dial):
         call = dial()
         await call.write(request(proxy_id="gw"))
         await call.read()
@@ -276,29 +255,25 @@ def test_stop_ends_streams() -> None:
             while source.closed != 1:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 
-    run(scenario, stop_grace_s=0.05)
 
-
-def test_silent_streams_without_permissions_keep_no_proxy_waiting(
+async def test_silent_streams_without_permissions_keep_no_proxy_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 3600)
-
-    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+    async with xds_server() as (_, _, dial):
         for silent in [dial(metadata=(("x-consul-token", "denied"),)) for _ in range(20)]:
             assert (await status_of(silent))[0] is grpc.StatusCode.PERMISSION_DENIED
         proxy = dial()
         await proxy.write(request(proxy_id="gw"))
         assert (await proxy.read()).type_url == CLUSTER
 
-    run(scenario)
-
 
 @pytest.mark.parametrize("limit", ["NAMES_BYTES_MAX", "ALL_NAMES_BYTES_MAX"])
-def test_subscriptions_are_limited_in_bytes(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_subscriptions_are_limited_in_bytes(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(xds_stream, limit, 300_000)
-
-    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+    async with xds_server() as (server, _, dial):
         call = dial()
         for name in "ab":
             await call.write(request(proxy_id="gw", resource_names_subscribe=[name * 200_000]))
@@ -306,13 +281,10 @@ def test_subscriptions_are_limited_in_bytes(limit: str, monkeypatch: pytest.Monk
         await ended(server)
         assert server.shared.names_bytes == 0
 
-    run(scenario)
 
-
-def test_streams_are_measured() -> None:
+async def test_streams_are_measured() -> None:
     """Consul #14957, #15967."""
-
-    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+    async with xds_server(acls=True) as (server, _, dial):
         calls = [dial(), dial(metadata=(("x-consul-token", "secret"),))]
         for call in calls:
             await call.write(request(proxy_id="gw"))
@@ -322,5 +294,3 @@ def test_streams_are_measured() -> None:
         measuring.cancel()
         for line in ('streams{version="v3"} 2', "streamsUnauthenticated 1", "streamStart_count 2"):
             assert f"consul_xds_server_{line}\n" in server.shared.metrics.prometheus()
-
-    run(scenario, acls=True)

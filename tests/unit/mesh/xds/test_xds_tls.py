@@ -12,7 +12,6 @@ from typing import Any
 
 import grpc
 import pytest
-import uvloop
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 
 from proconsul.app.secure_ports import SecurePorts
@@ -57,7 +56,7 @@ async def _status(channel: grpc.aio.Channel) -> grpc.StatusCode:
 
 
 @pytest.mark.parametrize("is_unix", [False, True])
-def test_with_verify_incoming_only_proxies_with_a_certificate_get_resources(
+async def test_with_verify_incoming_only_proxies_with_a_certificate_get_resources(
     tmp_path: Path, is_unix: bool
 ) -> None:
     files = TestAuthority(tmp_path).issue("agent", ["localhost"])
@@ -70,18 +69,15 @@ def test_with_verify_incoming_only_proxies_with_a_certificate_get_resources(
     def channel(*given: bytes) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(*given), options)
 
-    async def main() -> None:
-        async with _serving(ports, path if is_unix else ("127.0.0.1", port)) as (server, relay):
-            server.shared.on_decision = lambda peer, *_: peers.append(peer)
-            assert await _status(channel(*pems)) is grpc.StatusCode.OK
-            assert await _status(channel(pems[0])) is not grpc.StatusCode.OK
-            assert await _status(grpc.aio.insecure_channel(relay.bind)) is not grpc.StatusCode.OK
-
-    uvloop.run(main())
+    async with _serving(ports, path if is_unix else ("127.0.0.1", port)) as (server, relay):
+        server.shared.on_decision = lambda peer, *_: peers.append(peer)
+        assert await _status(channel(*pems)) is grpc.StatusCode.OK
+        assert await _status(channel(pems[0])) is not grpc.StatusCode.OK
+        assert await _status(grpc.aio.insecure_channel(relay.bind)) is not grpc.StatusCode.OK
     assert [peer.rpartition(":")[0] for peer in peers] == ["unix" if is_unix else "ip:127.0.0.1"]
 
 
-def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
+async def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
     tmp_path: Path,
 ) -> None:
     """A certificate that changed during a handshake once crashed the process."""
@@ -94,30 +90,27 @@ def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
         while True:
             await _names(port, authority.ca_file)
 
-    async def main() -> None:
-        async with (
-            _serving(ports, ("127.0.0.1", port)) as (server, _relay),
-            grpc.aio.secure_channel(f"localhost:{port}", trust) as channel,
-            TaskScope("") as scope,
-        ):
-            call = channel.stream_stream(f"/{SERVICE}/DeltaAggregatedResources")()
-            await call.write(request(proxy_id="gw").SerializeToString())
-            clusters = DeltaDiscoveryResponse.FromString(await call.read())
-            for _ in range(4):
-                _ = scope.spawn("handshakes", shake_hands())
-            for number, settings in enumerate(renewals):
-                await asyncio.to_thread(ports.reload, Tls(), settings)
-                assert f"{number}.example" in await _names(port, authority.ca_file)
-            await call.write(request(response_nonce=clusters.nonce).SerializeToString())
-            await call.write(request(LISTENER).SerializeToString())
-            assert DeltaDiscoveryResponse.FromString(await call.read()).type_url == LISTENER
-            await server.stop()
-            assert (await status_of(call))[0] is grpc.StatusCode.UNAVAILABLE
-
-    uvloop.run(main())
+    async with (
+        _serving(ports, ("127.0.0.1", port)) as (server, _relay),
+        grpc.aio.secure_channel(f"localhost:{port}", trust) as channel,
+        TaskScope("") as scope,
+    ):
+        call = channel.stream_stream(f"/{SERVICE}/DeltaAggregatedResources")()
+        await call.write(request(proxy_id="gw").SerializeToString())
+        clusters = DeltaDiscoveryResponse.FromString(await call.read())
+        for _ in range(4):
+            _ = scope.spawn("handshakes", shake_hands())
+        for number, settings in enumerate(renewals):
+            await asyncio.to_thread(ports.reload, Tls(), settings)
+            assert f"{number}.example" in await _names(port, authority.ca_file)
+        await call.write(request(response_nonce=clusters.nonce).SerializeToString())
+        await call.write(request(LISTENER).SerializeToString())
+        assert DeltaDiscoveryResponse.FromString(await call.read()).type_url == LISTENER
+        await server.stop()
+        assert (await status_of(call))[0] is grpc.StatusCode.UNAVAILABLE
 
 
-def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path) -> None:
+async def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
     https, own = authority.issue("https", ["https"]), authority.issue("grpc", ["grpc"])
     suite = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
@@ -131,21 +124,18 @@ def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path) -> No
         async with _serving(ports, ("127.0.0.1", port)):
             assert await _names(port, own.ca) == ["grpc"]
 
-    uvloop.run(main(free_port()))
+    await main(free_port())
 
 
-def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:
-    async def main() -> None:
-        with socket.create_server(("127.0.0.1", 0)) as taken:
-            port = taken.getsockname()[1]
-            config = XdsConfig(binds=(f"127.0.0.2:{port}", f"127.0.0.1:{port}"))
-            server = XdsServer(config, Source().watch)
-            with pytest.raises(ProconsulError, match=r"cannot serve gRPC on 127\.0\.0\.1"):
-                await server.start()
-        await server.start()
-        await server.stop()
-
-    asyncio.run(main())
+async def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        config = XdsConfig(binds=(f"127.0.0.2:{port}", f"127.0.0.1:{port}"))
+        server = XdsServer(config, Source().watch)
+        with pytest.raises(ProconsulError, match=r"cannot serve gRPC on 127\.0\.0\.1"):
+            await server.start()
+    await server.start()
+    await server.stop()
 
 
 async def _names(port: int, ca_file: str) -> list[str]:

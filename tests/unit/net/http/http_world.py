@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
-
-import uvloop
 
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response
 
@@ -60,36 +59,32 @@ class World:
         return Response(413, b"no", b"X: y\r\n") if request.target == b"/refuse" else None
 
 
-def serve(
-    body: Callable[[World, HttpServer, Callable[[], Awaitable[Client]]], Awaitable[None]],
+@asynccontextmanager
+async def serving(
     **limits: Any,
-) -> World:
-    async def run() -> World:
-        world = World()
-        server = HttpServer(
-            world.handle,
-            admit=world.admit,
-            limits=HttpLimits(**limits),
-        )
-        host, port = await server.listen_tcp("127.0.0.1", 0)
-        writers = []
+) -> AsyncIterator[tuple[World, HttpServer, Callable[[], Awaitable[Client]]]]:
+    world = World()
+    server = HttpServer(
+        world.handle,
+        admit=world.admit,
+        limits=HttpLimits(**limits),
+    )
+    host, port = await server.listen_tcp("127.0.0.1", 0)
+    writers = []
 
-        async def connect() -> Client:
-            reader, writer = await asyncio.open_connection(host, port)
-            writers.append(writer)
-            return reader, writer
+    async def connect() -> Client:
+        reader, writer = await asyncio.open_connection(host, port)
+        writers.append(writer)
+        return reader, writer
 
-        try:
-            async with asyncio.timeout(20):
-                await body(world, server, connect)
-        finally:
-            world.gate.set()
-            await server.aclose(0.1)
-            for writer in writers:
-                writer.transport.abort()
-        return world
-
-    return uvloop.run(run())
+    try:
+        async with asyncio.timeout(20):
+            yield world, server, connect
+    finally:
+        world.gate.set()
+        await server.aclose(0.1)
+        for writer in writers:
+            writer.transport.abort()
 
 
 async def response(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +12,7 @@ from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
 from tests.support.scheduling import use_clock
-from tests.unit.net.http.http_world import World, serve
+from tests.unit.net.http.http_world import World, serving
 
 WAIT = b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -51,14 +50,12 @@ async def answered(world: World, clients: list[Client]) -> None:
     await until(lambda: all(b"waited" in client.received for client in clients))
 
 
-def test_they_share_one_evaluation_but_a_later_request_gets_its_own() -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_they_share_one_evaluation_but_a_later_request_gets_its_own() -> None:
+    async with serving() as (world, server, _):
         clients = three_clients(server, WAIT)
         await until(lambda: world.waiting == 1)
         await answered(world, [*clients, Client(server, WAIT)])
         assert [request.copies for request in world.requests] == [2, 0]
-
-    serve(body)
 
 
 @pytest.mark.parametrize(
@@ -66,63 +63,52 @@ def test_they_share_one_evaluation_but_a_later_request_gets_its_own() -> None:
     [(WAIT, False), (WAIT.replace(b"1.1", b"1.0"), True), (WAIT + b"GET /", True)],
     ids=["not allowed", "not kept alive", "followed by more"],
 )
-def test_other_requests_are_evaluated_one_by_one(request_: bytes, may_share: bool) -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_other_requests_are_evaluated_one_by_one(request_: bytes, may_share: bool) -> None:
+    async with serving() as (world, server, _):
         await answered(world, three_clients(server, request_, may_share=may_share))
         assert [request.copies for request in world.requests] == [0, 0, 0]
 
-    serve(body)
 
-
-def test_the_others_are_answered_if_the_first_client_hangs_up() -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_the_others_are_answered_if_the_first_client_hangs_up() -> None:
+    async with serving() as (world, server, _):
         first, *others = three_clients(server, WAIT)
         await until(lambda: world.waiting == 1)
         first.hang_up()
         await answered(world, others)
         assert len(world.requests) == 1, "their wait must not begin again"
 
-    serve(body)
 
-
-def test_a_request_behind_a_shared_one_is_answered_after_it() -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_a_request_behind_a_shared_one_is_answered_after_it() -> None:
+    async with serving() as (world, server, _):
         clients = three_clients(server, WAIT)
         clients[2].connection.data_received(b"GET /next HTTP/1.1\r\nHost: x\r\n\r\n")
         await answered(world, clients)
         await until(lambda: clients[2].received.endswith(b"/next|"))
 
-    serve(body)
 
-
-def test_a_shared_request_ends_when_its_last_client_hangs_up() -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_a_shared_request_ends_when_its_last_client_hangs_up() -> None:
+    async with serving() as (world, server, _):
         clients = three_clients(server, WAIT, blocks=True)
         await until(lambda: world.waiting == 1)
         for client in clients:
             client.hang_up()
         await until(lambda: len(server.scope) == 0)
 
-    serve(body)
 
-
-def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> None:
+    async with serving() as (world, server, _):
         clients = three_clients(server, WAIT)
         server.scheduler.has_time()
         server.scheduler.spend(1)
         await answered(world, clients)
         assert [request.copies for request in world.requests] == [2]
 
-    serve(body)
 
-
-def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_answered(
+async def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_answered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(batching, "BATCH_S", 3600)
-
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+    async with serving() as (world, server, _):
         clients = three_clients(server, WAIT, blocks=True)
         await until(lambda: world.waiting == 1)
         for _ in range(5):
@@ -132,15 +118,11 @@ def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_answered(
         await answered(world, clients)
         assert [request.copies for request in world.requests] == [2, 3]
 
-    serve(body)
 
-
-def test_a_later_blocking_query_begins_although_the_earlier_one_still_waits() -> None:
-    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+async def test_a_later_blocking_query_begins_although_the_earlier_one_still_waits() -> None:
+    async with serving() as (world, server, _):
         clients = three_clients(server, WAIT, blocks=True)
         await until(lambda: world.waiting == 1)
         clients.append(Client(server, WAIT))
         await until(lambda: world.waiting == 2)
         await answered(world, clients)
-
-    serve(body)

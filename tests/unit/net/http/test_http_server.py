@@ -12,19 +12,18 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-import uvloop
 
 from proconsul.net.http import HttpServer, Response
 from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
-from tests.unit.net.http.http_world import World, response, serve
+from tests.unit.net.http.http_world import World, response, serving
 
 _OK = b"HTTP/1.1 200 OK\r\n"
 
 
-def test_keep_alive_and_close() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_keep_alive_and_close() -> None:
+    async with serving() as (_, server, connect):
         reader, writer = await connect()
         for target in (b"/a", b"/b"):
             writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -38,20 +37,16 @@ def test_keep_alive_and_close() -> None:
         assert await reader.read() == b""
         await until(lambda: server.connections == 0)
 
-    serve(body)
 
-
-def test_http_1_0_closes() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_http_1_0_closes() -> None:
+    async with serving() as (_, _, connect):
         reader, writer = await connect()
         writer.write(b"GET /a HTTP/1.0\r\n\r\n")
         assert (await reader.read()).endswith(b"/a|")
 
-    serve(body)
 
-
-def test_pipelining_keeps_order_though_the_first_waits() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_pipelining_keeps_order_though_the_first_waits() -> None:
+    async with serving(read_ahead_bytes_max=100) as (world, _, connect):
         reader, writer = await connect()
         writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" + b"".join(
             b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n" % n for n in range(40)
@@ -63,11 +58,9 @@ def test_pipelining_keeps_order_though_the_first_waits() -> None:
         for n in range(40):
             assert (await response(reader))[1] == b"/%d|" % n
 
-    serve(body, read_ahead_bytes_max=100)
 
-
-def test_chunked_request_split_at_every_byte() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_chunked_request_split_at_every_byte() -> None:
+    async with serving() as (world, _, connect):
         reader, writer = await connect()
         raw = (
             b"PUT /c HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -80,11 +73,9 @@ def test_chunked_request_split_at_every_byte() -> None:
         assert (await response(reader))[1] == b"/c|abcdefg"
         assert world.requests[0].content_length == -1
 
-    serve(body)
 
-
-def test_streamed_response_is_chunked() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_streamed_response_is_chunked() -> None:
+    async with serving() as (_, _, connect):
         reader, writer = await connect()
         writer.write(
             b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\nGET /after HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -94,18 +85,14 @@ def test_streamed_response_is_chunked() -> None:
         assert await reader.readexactly(21) == b"3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n"
         assert (await response(reader))[1] == b"/after|"
 
-    serve(body)
 
-
-def test_head_has_length_but_no_body() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_head_has_length_but_no_body() -> None:
+    async with serving() as (_, _, connect):
         reader, writer = await connect()
         writer.write(b"HEAD /x HTTP/1.1\r\nHost: x\r\n\r\nGET /y HTTP/1.1\r\nHost: x\r\n\r\n")
         head = await reader.readuntil(b"\r\n\r\n")
         assert b"Content-Length: 3\r\n" in head
         assert (await response(reader))[1] == b"/y|"
-
-    serve(body)
 
 
 @pytest.mark.parametrize(
@@ -139,8 +126,12 @@ def test_head_has_length_but_no_body() -> None:
         ),
     ],
 )
-def test_what_is_refused(raw: bytes, status: bytes) -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_what_is_refused(raw: bytes, status: bytes) -> None:
+    async with serving(header_bytes_max=4096, headers_max=20, body_bytes_max=100) as (
+        world,
+        _,
+        connect,
+    ):
         reader, writer = await connect()
         writer.write(raw)
         answer = await reader.read()
@@ -148,11 +139,9 @@ def test_what_is_refused(raw: bytes, status: bytes) -> None:
         assert b"Connection: close\r\n" in answer
         assert not world.requests
 
-    serve(body, header_bytes_max=4096, headers_max=20, body_bytes_max=100)
 
-
-def test_expect_continue() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_expect_continue() -> None:
+    async with serving() as (_, _, connect):
         reader, writer = await connect()
         writer.write(
             b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
@@ -161,11 +150,9 @@ def test_expect_continue() -> None:
         writer.write(b"hi")
         assert (await response(reader))[1] == b"/x|hi"
 
-    serve(body)
 
-
-def test_an_offered_upgrade_is_ignored_and_the_body_is_kept() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_an_offered_upgrade_is_ignored_and_the_body_is_kept() -> None:
+    async with serving() as (_, _, connect):
         reader, writer = await connect()
         offer = (
             b"PUT /x HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n"
@@ -175,11 +162,9 @@ def test_an_offered_upgrade_is_ignored_and_the_body_is_kept() -> None:
         writer.write(offer + b"Transfer-Encoding: chunked\r\n\r\n5\r\nnewer\r\n0\r\n\r\n")
         assert (await response(reader))[1] == b"/x|newer"
 
-    serve(body)
 
-
-def test_no_request_is_read_after_one_with_two_framings() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_no_request_is_read_after_one_with_two_framings() -> None:
+    async with serving() as (world, _, connect):
         reader, writer = await connect()
         writer.write(
             b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 46\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -187,8 +172,6 @@ def test_no_request_is_read_after_one_with_two_framings() -> None:
         )
         assert (await reader.read()).endswith(b"/x|a")
         assert len(world.requests) == 1
-
-    serve(body)
 
 
 @pytest.mark.parametrize(
@@ -198,8 +181,8 @@ def test_no_request_is_read_after_one_with_two_framings() -> None:
         b"Transfer-Encoding: chunked\r\n\r\n1\r\nn\r\n2\r\new\r\n0\r\nA: b\r\n\r\n",
     ],
 )
-def test_a_write_that_is_cut_off_at_any_byte_reaches_no_handler(rest: bytes) -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_a_write_that_is_cut_off_at_any_byte_reaches_no_handler(rest: bytes) -> None:
+    async with serving() as (world, _, connect):
         raw = b"PUT /x HTTP/1.1\r\nHost: x\r\n" + rest
         for end in range(1, len(raw)):
             reader, writer = await connect()
@@ -208,31 +191,25 @@ def test_a_write_that_is_cut_off_at_any_byte_reaches_no_handler(rest: bytes) -> 
             assert (await reader.read()).startswith(b"HTTP/1.1 400 ")
         assert not world.requests
 
-    serve(body)
-
 
 @pytest.mark.parametrize(
     "sent", [b"GET / HT", b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"]
 )
-def test_slow_senders_are_cut_off(sent: bytes) -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_slow_senders_are_cut_off(sent: bytes) -> None:
+    async with serving(header_timeout_s=0.2, body_timeout_s=0.2) as (_, _, connect):
         reader, writer = await connect()
         writer.write(sent)
         assert (await reader.read()).startswith(b"HTTP/1.1 408 ")
 
-    serve(body, header_timeout_s=0.2, body_timeout_s=0.2)
 
-
-def test_idle_connections_are_closed_silently() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_idle_connections_are_closed_silently() -> None:
+    async with serving(idle_timeout_s=0.2) as (_, _, connect):
         reader, _ = await connect()
         assert await reader.read() == b""
 
-    serve(body, idle_timeout_s=0.2)
 
-
-def test_a_client_that_does_not_read_is_dropped() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_a_client_that_does_not_read_is_dropped() -> None:
+    async with serving(write_timeout_s=0.3) as (world, server, connect):
         _, writer = await connect()
         writer.transport.pause_reading()
         writer.write(b"GET /big HTTP/1.1\r\nHost: x\r\n\r\n" * 3)
@@ -240,22 +217,18 @@ def test_a_client_that_does_not_read_is_dropped() -> None:
         await until(lambda: server.connections == 0)
         assert len(world.requests) < 3
 
-    serve(body, write_timeout_s=0.3)
 
-
-def test_disconnect_cancels_the_waiting_request() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_disconnect_cancels_the_waiting_request() -> None:
+    async with serving(half_close_grace_s=0.1) as (world, _, connect):
         _, writer = await connect()
         writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
         writer.close()
         await until(lambda: world.cancelled == 1)
 
-    serve(body, half_close_grace_s=0.1)
 
-
-def test_half_close_still_gets_the_response() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_half_close_still_gets_the_response() -> None:
+    async with serving() as (world, _, connect):
         reader, writer = await connect()
         writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         writer.write_eof()
@@ -267,22 +240,18 @@ def test_half_close_still_gets_the_response() -> None:
         writer.write_eof()
         assert (await again.read()).endswith(b"/now|")
 
-    serve(body)
 
-
-def test_failing_handlers_answer_500(caplog: pytest.LogCaptureFixture) -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_failing_handlers_answer_500(caplog: pytest.LogCaptureFixture) -> None:
+    async with serving() as (_, _, connect):
         for target in (b"/crash", b"/late-crash"):
             reader, writer = await connect()
             writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\n\r\n")
             assert (await reader.read()).startswith(b"HTTP/1.1 500 ")
-
-    serve(body)
     assert "handler of GET failed" in caplog.text
 
 
-def test_too_many_connections_of_one_client() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_too_many_connections_of_one_client() -> None:
+    async with serving(connections_per_client_max=2) as (_, server, connect):
         kept = [await connect() for _ in range(2)]
         reader, _ = await connect()
         answer = await reader.read()
@@ -296,11 +265,9 @@ def test_too_many_connections_of_one_client() -> None:
         writer.write(b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await response(reader))[1] == b"/x|"
 
-    serve(body, connections_per_client_max=2)
 
-
-def test_shutdown_ends_waiting_requests_with_a_response() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_shutdown_ends_waiting_requests_with_a_response() -> None:
+    async with serving() as (world, server, connect):
         idle, _ = await connect()
         reader, writer = await connect()
         writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -310,11 +277,9 @@ def test_shutdown_ends_waiting_requests_with_a_response() -> None:
         assert await idle.read() == b""
         assert world.cancelled == 1
 
-    serve(body)
 
-
-def test_shutdown_lets_requests_finish() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_shutdown_lets_requests_finish() -> None:
+    async with serving() as (world, server, connect):
         reader, writer = await connect()
         writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
@@ -322,55 +287,45 @@ def test_shutdown_lets_requests_finish() -> None:
         await server.aclose(5)
         assert (await reader.read()).endswith(b"waited")
 
-    serve(body)
 
-
-def test_unix_socket_belongs_to_whom_it_is_given(
+async def test_unix_socket_belongs_to_whom_it_is_given(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     given: list[tuple[str, int | str | None, int | str | None]] = []
     monkeypatch.setattr(
         shutil, "chown", lambda path, user=None, group=None: given.append((path, user, group))
     )
-
-    async def test() -> None:
-        server = HttpServer(World().handle)
-        path = str(tmp_path / "http.sock")
-        await server.listen_unix(path, user="consul", group="1000")
-        await server.aclose()
-        assert given == [(path, "consul", None), (path, None, 1000)]
-
-    asyncio.run(test())
+    server = HttpServer(World().handle)
+    path = str(tmp_path / "http.sock")
+    await server.listen_unix(path, user="consul", group="1000")
+    await server.aclose()
+    assert given == [(path, "consul", None), (path, None, 1000)]
 
 
-def test_unix_socket_replaces_a_stale_one_only(tmp_path: Path) -> None:
+async def test_unix_socket_replaces_a_stale_one_only(tmp_path: Path) -> None:
     path = tmp_path / "s"
     stale = socket.socket(socket.AF_UNIX)
     stale.bind(str(path))
     stale.close()
-
-    async def run() -> None:
-        world = World()
-        server = HttpServer(world.handle)
-        await server.listen_unix(str(path), mode=0o600)
-        assert os.stat(path).st_mode & 0o777 == 0o600
-        reader, writer = await asyncio.open_unix_connection(str(path))
-        writer.write(b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-        assert (await reader.read()).endswith(b"/x|")
-        writer.close()
-        await server.aclose(0.1)
-        assert not path.exists()
-        path.write_text("precious")
-        other = HttpServer(world.handle)
-        with pytest.raises(OSError, match="in use"):
-            await other.listen_unix(str(path))
-        await other.aclose(0)
-        assert path.read_text() == "precious"
-
-    uvloop.run(run())
+    world = World()
+    server = HttpServer(world.handle)
+    await server.listen_unix(str(path), mode=0o600)
+    assert os.stat(path).st_mode & 0o777 == 0o600
+    reader, writer = await asyncio.open_unix_connection(str(path))
+    writer.write(b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+    assert (await reader.read()).endswith(b"/x|")
+    writer.close()
+    await server.aclose(0.1)
+    assert not path.exists()
+    path.write_text("precious")
+    other = HttpServer(world.handle)
+    with pytest.raises(OSError, match="in use"):
+        await other.listen_unix(str(path))
+    await other.aclose(0)
+    assert path.read_text() == "precious"
 
 
-def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() -> None:
+async def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() -> None:
     """What a handler returned begins before it is cancelled, or Python would complain of it."""
     begun: list[bool] = []
 
@@ -382,21 +337,18 @@ def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() -> None:
     async def outer(answer: Coroutine[Any, Any, Response]) -> Response:
         return await answer
 
-    async def run() -> None:
-        server = HttpServer(lambda _request: outer(inner()))
-        connection = HttpConnection(server)
-        transport = Mock(asyncio.Transport, get_extra_info=lambda _name: ("127.0.0.1", 1))
-        connection.connection_made(transport)
-        connection.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        connection.connection_lost(None)
-        await until(lambda: begun == [True] and len(server.scope) == 0)
-        await server.aclose(0)
-
-    asyncio.run(run())
+    server = HttpServer(lambda _request: outer(inner()))
+    connection = HttpConnection(server)
+    transport = Mock(asyncio.Transport, get_extra_info=lambda _name: ("127.0.0.1", 1))
+    connection.connection_made(transport)
+    connection.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    connection.connection_lost(None)
+    await until(lambda: begun == [True] and len(server.scope) == 0)
+    await server.aclose(0)
 
 
-def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing() -> None:
-    async def body(world: World, server: HttpServer, connect: Any) -> None:
+async def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing() -> None:
+    async with serving() as (world, server, connect):
         known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
         server.batcher = GetBatcher(
             server,
@@ -420,5 +372,3 @@ def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing
         put = b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(known)
         assert await answers(put, known) == [b"/a|" + known]
         assert await answers(known) == [b"recalled"]
-
-    serve(body)

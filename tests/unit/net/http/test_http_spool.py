@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response, spool
 from proconsul.runtime import disk_space
@@ -27,32 +27,30 @@ async def handle(request: Request) -> Response:
     return Response(200, b"spooled %d, %d" % (len(content), sum(content)))
 
 
-def serve(body: Callable[[HttpServer, Connect], Awaitable[None]], **limits: Any) -> None:
-    async def run() -> None:
-        server = HttpServer(
-            handle,
-            admit=lambda request: Response(405) if request.method == "POST" else None,
-            spools=lambda request: request.target == b"/spool",
-            is_authorized=lambda request: bool(request.header(b"vetted")),
-            limits=HttpLimits(**limits),
-        )
-        host, port = await server.listen_tcp("127.0.0.1", 0)
-        writers = []
+@asynccontextmanager
+async def serving(**limits: Any) -> AsyncIterator[tuple[HttpServer, Connect]]:
+    server = HttpServer(
+        handle,
+        admit=lambda request: Response(405) if request.method == "POST" else None,
+        spools=lambda request: request.target == b"/spool",
+        is_authorized=lambda request: bool(request.header(b"vetted")),
+        limits=HttpLimits(**limits),
+    )
+    host, port = await server.listen_tcp("127.0.0.1", 0)
+    writers = []
 
-        async def connect() -> Client:
-            reader, writer = await asyncio.open_connection(host, port)
-            writers.append(writer)
-            return reader, writer
+    async def connect() -> Client:
+        reader, writer = await asyncio.open_connection(host, port)
+        writers.append(writer)
+        return reader, writer
 
-        try:
-            async with asyncio.timeout(20):
-                await body(server, connect)
-        finally:
-            for writer in writers:
-                writer.transport.abort()
-            await server.aclose(0.1)
-
-    uvloop.run(run())
+    try:
+        async with asyncio.timeout(20):
+            yield server, connect
+    finally:
+        for writer in writers:
+            writer.transport.abort()
+        await server.aclose(0.1)
 
 
 async def response(reader: asyncio.StreamReader) -> tuple[int, bytes]:
@@ -76,8 +74,8 @@ def files() -> int:
     return found
 
 
-def test_a_spooled_body_is_bounded_by_a_limit_of_its_own() -> None:
-    async def body(server: HttpServer, connect: Connect) -> None:
+async def test_a_spooled_body_is_bounded_by_a_limit_of_its_own() -> None:
+    async with serving(body_bytes_max=1000, spooled_bytes_max=3_000_000) as (_, connect):
         reader, writer = await connect()
         writer.write(announce(3_000_000) + b"\x01" * 3_000_000)
         assert await response(reader) == (200, b"spooled 3000000, 3000000")
@@ -99,11 +97,9 @@ def test_a_spooled_body_is_bounded_by_a_limit_of_its_own() -> None:
         )
         assert (await response(reader))[0] == 413
 
-    serve(body, body_bytes_max=1000, spooled_bytes_max=3_000_000)
 
-
-def test_what_is_not_admitted_is_not_kept_however_large() -> None:
-    async def body(server: HttpServer, connect: Connect) -> None:
+async def test_what_is_not_admitted_is_not_kept_however_large() -> None:
+    async with serving() as (server, connect):
         for target in (b"/spool", b"/other"):
             reader, writer = await connect()
             writer.write(
@@ -113,11 +109,9 @@ def test_what_is_not_admitted_is_not_kept_however_large() -> None:
             assert await response(reader) == (405, b"")
             assert server.kept._open == 0
 
-    serve(body)
 
-
-def test_only_a_few_are_received_concurrently() -> None:
-    async def body(server: HttpServer, connect: Connect) -> None:
+async def test_only_a_few_are_received_concurrently() -> None:
+    async with serving() as (_, connect):
         before = files()
         held = [await connect() for _ in range(2)]
         for _, writer in held:
@@ -136,11 +130,15 @@ def test_only_a_few_are_received_concurrently() -> None:
         writer.write(announce(5) + b"\x01" * 5)
         assert await response(reader) == (200, b"spooled 5, 5")
 
-    serve(body)
 
+async def test_a_body_for_which_there_is_no_capacity_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def usable_bytes(where: str | int) -> int:
+        return 5_000_000 - (os.fstat(where).st_size if isinstance(where, int) else 0)
 
-def test_a_body_for_which_there_is_no_capacity_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(server: HttpServer, connect: Connect) -> None:
+    monkeypatch.setattr(spool, "usable_bytes", usable_bytes)
+    async with serving() as (server, connect):
         for request in (
             announce(5_000_001),
             b"PUT /spool HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5b8d80\r\n"
@@ -153,14 +151,10 @@ def test_a_body_for_which_there_is_no_capacity_is_refused(monkeypatch: pytest.Mo
             assert b"do not fit on the disk" in text
             await until(lambda: server.kept._open == 0)
 
-    def usable_bytes(where: str | int) -> int:
-        return 5_000_000 - (os.fstat(where).st_size if isinstance(where, int) else 0)
 
-    monkeypatch.setattr(spool, "usable_bytes", usable_bytes)
-    serve(body)
-
-
-def test_a_slow_disk_stops_the_client_and_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_disk_stops_the_client_and_nobody_else(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     disk = threading.Event()
 
     def slow(where: str | int) -> int:
@@ -170,20 +164,17 @@ def test_a_slow_disk_stops_the_client_and_nobody_else(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(spool, "usable_bytes", slow)
     size = 64 << 20
-
-    async def body(server: HttpServer, connect: Connect) -> None:
-        reader, writer = await connect()
-        writer.write(announce(size) + b"\x01" * size)
-        (connection,) = server._connections
-        await until(lambda: connection._paused_reading)
-        other, to_other = await connect()
-        to_other.write(b"PUT /other HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
-        assert await response(other) == (200, b"in memory 3")
-        assert writer.transport.get_write_buffer_size() > size // 2
-        disk.set()
-        assert await response(reader) == (200, b"spooled %d, %d" % (size, size))
-
     try:
-        serve(body)
+        async with serving() as (server, connect):
+            reader, writer = await connect()
+            writer.write(announce(size) + b"\x01" * size)
+            (connection,) = server._connections
+            await until(lambda: connection._paused_reading)
+            other, to_other = await connect()
+            to_other.write(b"PUT /other HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
+            assert await response(other) == (200, b"in memory 3")
+            assert writer.transport.get_write_buffer_size() > size // 2
+            disk.set()
+            assert await response(reader) == (200, b"spooled %d, %d" % (size, size))
     finally:
         disk.set()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import ssl
 from collections.abc import Callable, Iterator
@@ -17,6 +16,7 @@ from proconsul.cli.client import Client, ConnectionSettings
 from proconsul.net import trust
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.gourl import parse_url, proxy_for
+from tests.support.blocking import run_blocking
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -89,7 +89,7 @@ def proxy(files: CertificateFiles, tunnel_response: bytes = OK) -> Iterator[list
 
 def check(scheme: str, files: CertificateFiles) -> int:
     context = trust.client_context([Path(files.ca).read_text()])
-    return int(asyncio.run(http_probe(f"{scheme}://a.test/x", context=context)).body)
+    return int(run_blocking(http_probe(f"{scheme}://a.test/x", context=context)).body)
 
 
 def command(scheme: str, files: CertificateFiles) -> int:

@@ -7,49 +7,45 @@ import contextlib
 import socket
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 
 from proconsul.net.http import HttpLimits, HttpServer, Response
 from proconsul.testing.certs import TestAuthority, costly_hello
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
+from tests.support.event_loops import on_both_loops
 
 Dial = Callable[[], socket.socket]
 
 
-def serve(
+@asynccontextmanager
+async def serving(
     directory: Path,
-    test: Callable[[HttpServer, int], Awaitable[None]],
     *,
-    loop: Callable[..., Any] = uvloop.run,
     handshake_timeout_s: float = 5.0,
     body: bytes = b"",
     **limits: Any,
-) -> None:
+) -> AsyncIterator[tuple[HttpServer, int]]:
     files = TestAuthority(directory).issue("agent", ["localhost"])
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(files.certificate, files.key)
-
-    async def run() -> None:
-        server = HttpServer(
-            lambda request: Response(200, body or request.peer[0].encode()),
-            limits=HttpLimits(**limits),
-        )
-        _, port = await server.listen_tcp(
-            "127.0.0.1", 0, tls=lambda: context, handshake_timeout_s=handshake_timeout_s
-        )
-        try:
-            async with asyncio.timeout(20):
-                await test(server, port)
-        finally:
-            await server.aclose(0)
-
-    loop(run())
+    server = HttpServer(
+        lambda request: Response(200, body or request.peer[0].encode()),
+        limits=HttpLimits(**limits),
+    )
+    _, port = await server.listen_tcp(
+        "127.0.0.1", 0, tls=lambda: context, handshake_timeout_s=handshake_timeout_s
+    )
+    try:
+        async with asyncio.timeout(20):
+            yield server, port
+    finally:
+        await server.aclose(0)
 
 
 def client_context() -> ssl.SSLContext:
@@ -67,24 +63,19 @@ def connections(port: int, count: int) -> Iterator[list[socket.socket]]:
         ]
 
 
-@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_requests_are_answered(tmp_path: Path, loop: Callable[..., Any]) -> None:
-    async def test(_server: HttpServer, port: int) -> None:
+@on_both_loops
+async def test_requests_are_answered(tmp_path: Path) -> None:
+    async with serving(tmp_path) as (_, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         assert (await reader.read()).endswith(b"\r\n\r\n127.0.0.1")
         writer.close()
 
-    serve(tmp_path, test, loop=loop)
 
-
-@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_a_slow_client_gets_all_of_a_large_last_response(
-    tmp_path: Path, loop: Callable[..., Any]
-) -> None:
+@on_both_loops
+async def test_a_slow_client_gets_all_of_a_large_last_response(tmp_path: Path) -> None:
     body = bytes(range(256)) * 80_000
-
-    async def test(server: HttpServer, port: int) -> None:
+    async with serving(tmp_path, body=body) as (server, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         await until(lambda: any(c._outgoing._drained for c in server._connections))
@@ -92,11 +83,11 @@ def test_a_slow_client_gets_all_of_a_large_last_response(
         writer.close()
         await until(lambda: server.connections == 0)
 
-    serve(tmp_path, test, loop=loop, body=body)
 
-
-def test_a_client_that_vanishes_during_its_response_leaves_no_connection(tmp_path: Path) -> None:
-    async def test(server: HttpServer, port: int) -> None:
+async def test_a_client_that_vanishes_during_its_response_leaves_no_connection(
+    tmp_path: Path,
+) -> None:
+    async with serving(tmp_path, body=bytes(20 << 20)) as (server, port):
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: any(c._outgoing._drained for c in server._connections))
@@ -104,13 +95,10 @@ def test_a_client_that_vanishes_during_its_response_leaves_no_connection(tmp_pat
         (listener,) = server._tls_listeners
         await until(lambda: server.connections == listener.server.connections == 0)
 
-    serve(tmp_path, test, body=bytes(20 << 20))
 
-
-def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None:
+async def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None:
     """Go's clients cancel a blocking query in this way."""
-
-    async def test(server: HttpServer, port: int) -> None:
+    async with serving(tmp_path, half_close_grace_s=3600) as (server, port):
         began, ended = asyncio.Event(), asyncio.Event()
 
         async def wait(_request: object) -> Response:
@@ -129,13 +117,10 @@ def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None
         await until(lambda: server.connections == 0)
         assert await reader.read() == b""
 
-    serve(tmp_path, test, half_close_grace_s=3600)
 
-
-def test_many_handshakes_concurrently_do_not_hold_the_loop(tmp_path: Path) -> None:
-    longest: list[float] = []
-
-    async def test(server: HttpServer, port: int) -> None:
+async def longest_iteration_s(directory: Path) -> float:
+    """Returns the CPU time of the longest loop iteration during 100 concurrent handshakes."""
+    async with serving(directory) as (server, port):
         first = costly_hello()
         with connections(port, 100) as clients:
             (listener,) = server._tls_listeners
@@ -151,17 +136,20 @@ def test_many_handshakes_concurrently_do_not_hold_the_loop(tmp_path: Path) -> No
                     with contextlib.suppress(BlockingIOError):
                         answered.append(client.recv(1, socket.MSG_DONTWAIT))
                 began = time.thread_time()
-        longest.append(longest_s)
-
-    def longest_iteration() -> float:
-        serve(tmp_path, test)
-        return longest.pop()
-
-    assert_brief(longest_iteration, 0.05)
+    return longest_s
 
 
-def test_a_client_has_only_so_many_unfinished_handshakes(tmp_path: Path) -> None:
-    async def test(_server: HttpServer, port: int) -> None:
+async def test_many_handshakes_concurrently_do_not_hold_the_loop(tmp_path: Path) -> None:
+    loop = asyncio.get_running_loop()
+
+    def measure() -> float:
+        return asyncio.run_coroutine_threadsafe(longest_iteration_s(tmp_path), loop).result()
+
+    await asyncio.to_thread(assert_brief, measure, 0.05)
+
+
+async def test_a_client_has_only_so_many_unfinished_handshakes(tmp_path: Path) -> None:
+    async with serving(tmp_path, connections_per_client_max=2) as (_, port):
         with connections(port, 3) as clients:
             assert await asyncio.to_thread(clients[2].recv, 1) == b""
             clients[0].close()
@@ -178,20 +166,16 @@ def test_a_client_has_only_so_many_unfinished_handshakes(tmp_path: Path) -> None
         while not await served():  # noqa: ASYNC110 - until the ends of the others are seen
             await asyncio.sleep(0.01)
 
-    serve(tmp_path, test, connections_per_client_max=2)
 
-
-def test_who_says_nothing_is_not_waited_for(tmp_path: Path) -> None:
-    async def test(_server: HttpServer, port: int) -> None:
+async def test_who_says_nothing_is_not_waited_for(tmp_path: Path) -> None:
+    async with serving(tmp_path, handshake_timeout_s=0.05) as (_, port):
         with connections(port, 1) as clients:
             assert await asyncio.to_thread(clients[0].recv, 1) == b""
 
-    serve(tmp_path, test, handshake_timeout_s=0.05)
-
 
 @pytest.mark.parametrize("size", [0, 300_000])
-def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
-    async def test(_server: HttpServer, port: int) -> None:
+async def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
+    async with serving(tmp_path) as (_, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(
             b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size + bytes(size)
@@ -200,10 +184,8 @@ def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
         assert b"HTTP request to an HTTPS server" in await reader.read()
         writer.close()
 
-    serve(tmp_path, test)
 
-
-def test_a_unix_socket_for_https_speaks_tls(tmp_path: Path) -> None:
+async def test_a_unix_socket_for_https_speaks_tls(tmp_path: Path) -> None:
     """Consul #16301."""
     files, path = TestAuthority(tmp_path).issue("agent", ["localhost"]), str(tmp_path / "s")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -216,9 +198,7 @@ def test_a_unix_socket_for_https_speaks_tls(tmp_path: Path) -> None:
         writer.transport.abort()
         return line.split()[1]
 
-    async def test(server: HttpServer, _port: int) -> None:
+    async with serving(tmp_path) as (server, _):
         await server.listen_unix(path, tls=lambda: context)
         assert await status(ssl=client_context(), server_hostname="localhost") == b"200"
         assert await status() == b"400"
-
-    serve(tmp_path, test)

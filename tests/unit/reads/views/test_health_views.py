@@ -22,13 +22,17 @@ from proconsul.server.streaming.publisher import EventPublisher, SubscriptionRes
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import RemoteError
 from proconsul.wire.gotime import encode_time
-from tests.support.views_in_memory import Client, nodes, scenario
+from tests.support.views_in_memory import Client, nodes, running_client
+
+pytestmark = pytest.mark.virtual_time
+
 
 WEB = Subject(Topic.HEALTH, "web")
 STALE, CACHED = "/v1/health/service/web?stale", "/v1/health/service/web?cached"
 
+client = pytest.fixture(running_client, name="client")
 
-@scenario
+
 async def test_stale_reads_and_watches_need_no_rpc_and_get_only_changed_rows(
     client: Client,
 ) -> None:
@@ -39,7 +43,6 @@ async def test_stale_reads_and_watches_need_no_rpc_and_get_only_changed_rows(
     assert not client.fetched
 
 
-@scenario
 async def test_reads_of_the_leader_that_do_not_wait_see_all_earlier_writes(client: Client) -> None:
     await client.read()
     client.register("n2")  # the view gets no time to learn of it
@@ -48,13 +51,11 @@ async def test_reads_of_the_leader_that_do_not_wait_see_all_earlier_writes(clien
     assert len(client.fetched) == 3
 
 
-@scenario
 async def test_a_watch_that_is_ahead_of_the_view_is_left_to_the_servers(client: Client) -> None:
     await client.read(min_query_index=999)
     assert [request.min_query_index for request in client.fetched] == [999]
 
 
-@scenario
 async def test_a_watch_of_the_leader_leaves_a_server_that_has_lost_it(client: Client) -> None:
     watch = await client.watch(allow_stale=False)
     client.server.is_leader, client.server.age_ns = False, 7_000_000_000
@@ -65,7 +66,6 @@ async def test_a_watch_of_the_leader_leaves_a_server_that_has_lost_it(client: Cl
     assert stale.last_contact_ns > 6_900_000_000
 
 
-@scenario
 async def test_an_invalid_filter_fails_before_the_wait(client: Client) -> None:
     index = (await client.read()).index
     with pytest.raises(DomainError):
@@ -73,7 +73,6 @@ async def test_an_invalid_filter_fails_before_the_wait(client: Client) -> None:
     assert nodes(await client.read(filter="Service.Port == 81")) == []
 
 
-@scenario
 async def test_a_silent_server_shows_in_the_age_and_then_ends_reads(client: Client) -> None:
     for path in (CACHED, STALE, STALE):
         await client.http.ask(path, "app")
@@ -93,7 +92,6 @@ async def test_a_silent_server_shows_in_the_age_and_then_ends_reads(client: Clie
     assert (await client.http.ask(CACHED, "app")).status == 500
 
 
-@scenario
 async def test_views_move_to_another_server_without_rows_or_wake_ups(client: Client) -> None:
     watch = await client.watch()
     client.change_server()
@@ -104,7 +102,6 @@ async def test_views_move_to_another_server_without_rows_or_wake_ups(client: Cli
     assert nodes(await watch) == ["n1", "n2"]
 
 
-@scenario
 async def test_consuls_servers_get_ordinary_rpcs_until_they_are_replaced(client: Client) -> None:
     watch = await client.watch()
     client.error = RemoteError(subscriptions.UNSUPPORTED)
@@ -115,7 +112,6 @@ async def test_consuls_servers_get_ordinary_rpcs_until_they_are_replaced(client:
     assert isinstance(await client.read(), health.ViewResponse)
 
 
-@scenario
 async def test_an_expired_token_loses_its_watches_and_cached_responses(client: Client) -> None:
     client.set_token(raw_expiration_time=raw_bytes(encode_time(client.server.now_ns + 1)))
     watch = await client.watch()
@@ -142,7 +138,6 @@ async def addresses(dns: DnsServer, question: bytes) -> list[str]:
     return [str(record.rdata) for record in dnslib.DNSRecord.parse(data).rr]
 
 
-@scenario
 async def test_the_instances_behind_an_alias_are_drawn_again_each_second(client: Client) -> None:
     for number in range(2, 9):
         client.register(f"n{number}")
@@ -155,7 +150,6 @@ async def test_the_instances_behind_an_alias_are_drawn_again_each_second(client:
     assert seen == {"web.service.consul.", *(f"10.0.0.{number}" for number in range(1, 9))}
 
 
-@scenario
 async def test_cached_responses_follow_their_own_view_only(client: Client) -> None:
     dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     for _ in range(2):
@@ -176,7 +170,6 @@ async def test_cached_responses_follow_their_own_view_only(client: Client) -> No
     assert not dns._cache.get(question, False)
 
 
-@scenario
 async def test_unread_views_expire_on_both_sides(client: Client) -> None:
     await asyncio.gather(client.read(), *(client.read(service_name=f"web{n}") for n in range(150)))
     assert (client.views.count, client.publisher.count, client.fetched) == (151, 151, [])
@@ -191,18 +184,14 @@ async def test_unread_views_expire_on_both_sides(client: Client) -> None:
     ("module", "limit"),
     [(health, "VIEWS_MAX"), (health, "BYTES_MAX"), (subscriptions, "VIEW_BYTES_MAX")],
 )
-def test_beyond_a_limit_reads_are_ordinary_rpcs(
-    module: object, limit: str, monkeypatch: pytest.MonkeyPatch
+async def test_beyond_a_limit_reads_are_ordinary_rpcs(
+    client: Client, module: object, limit: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def read(client: Client) -> None:
-        await client.read(service_name="web2")
-        assert (nodes(await client.read()), len(client.fetched)) == (["n1"], 1)
-
     monkeypatch.setattr(module, limit, 1)
-    scenario(read)()
+    await client.read(service_name="web2")
+    assert (nodes(await client.read()), len(client.fetched)) == (["n1"], 1)
 
 
-@scenario
 async def test_other_datacenters_get_no_local_tokens_and_consul_no_polls(client: Client) -> None:
     await client.read()
     routes: Any = SimpleNamespace(is_local_token="local".__eq__)
@@ -216,7 +205,6 @@ async def test_other_datacenters_get_no_local_tokens_and_consul_no_polls(client:
             endpoint.prepare(subscriptions.ChannelRequest(datacenter="dc3"))
 
 
-@scenario
 async def test_subscribers_share_events_and_a_slow_one_gets_a_merged_delta(client: Client) -> None:
     first, second, slow = [await client.publisher.subscribe(WEB, "app") for _ in range(3)]
     assert await first.next() is await second.next() is await slow.next()
@@ -227,7 +215,6 @@ async def test_subscribers_share_events_and_a_slow_one_gets_a_merged_delta(clien
     assert await slow.poll() is None
 
 
-@scenario
 async def test_only_an_index_that_still_identifies_the_rows_resumes(client: Client) -> None:
     async def resumes(index: int) -> bool:
         return (await client.publisher.subscribe(WEB, "app", index)).is_resumed
@@ -246,7 +233,6 @@ async def test_only_an_index_that_still_identifies_the_rows_resumes(client: Clie
         await resumed.next()
 
 
-@scenario
 async def test_a_hidden_service_reveals_neither_its_index_nor_its_changes(client: Client) -> None:
     client.register("n1", "db")
     hidden = await client.publisher.subscribe(Subject(Topic.HEALTH, "db"), "app")
@@ -256,14 +242,12 @@ async def test_a_hidden_service_reveals_neither_its_index_nor_its_changes(client
     assert (await client.read(service_name="db", connect=True)).index == 0
 
 
-@scenario
 async def test_a_server_that_has_not_caught_up_publishes_no_empty_list(client: Client) -> None:
     publisher = EventPublisher(client.server.context.store, client.server.tokens, lambda: False)
     with pytest.raises(NoLeaderError):
         await publisher.subscribe(WEB, "app")
 
 
-@scenario
 async def test_dns_answers_from_a_view_without_servers_until_max_stale(client: Client) -> None:
     dns = dns_of(client, max_stale_ns=60 * 10**9)
     question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
@@ -277,7 +261,6 @@ async def test_dns_answers_from_a_view_without_servers_until_max_stale(client: C
     assert not await addresses(dns, question)
 
 
-@scenario
 async def test_dns_stops_answering_when_its_token_expires_during_an_outage(client: Client) -> None:
     dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     await addresses(dns, question)

@@ -23,7 +23,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
 
-def polled(*, members: int = 3, consul: str = "", silent: str = "") -> list[str]:
+async def polled(*, members: int = 3, consul: str = "", silent: str = "") -> list[str]:
     router, nodes = Router("dc1", random.Random(0)), []
     for name in ("s1", "s2"):
         server = ServerMeta(name, name, "dc1", (name, 8300), is_proconsul=name != consul)
@@ -36,35 +36,32 @@ def polled(*, members: int = 3, consul: str = "", silent: str = "") -> list[str]
             raise DeadlineError("no answer before the deadline")
         return encode(ChannelEvents(is_open=True, leader="s2"))
 
-    async def poll() -> None:
-        pool: Any = SimpleNamespace(rpc=rpc)
-        route = ViewRoute("dc1", router, pool, lambda: members)
-        for _ in range(4):
-            with suppress(ProconsulError):
-                await route.send(methods.SUBSCRIPTION_POLL, ChannelRequest(datacenter="dc1"), 0)
-
-    asyncio.run(poll())
+    pool: Any = SimpleNamespace(rpc=rpc)
+    route = ViewRoute("dc1", router, pool, lambda: members)
+    for _ in range(4):
+        with suppress(ProconsulError):
+            await route.send(methods.SUBSCRIPTION_POLL, ChannelRequest(datacenter="dc1"), 0)
     return nodes
 
 
-def test_polls_move_to_the_leader_only_in_a_small_datacenter() -> None:
-    assert polled() == ["s1", "s2", "s2", "s2"]
-    assert polled(members=MEMBERS_MAX + 1) == ["s1"] * 4
+async def test_polls_move_to_the_leader_only_in_a_small_datacenter() -> None:
+    assert await polled() == ["s1", "s2", "s2", "s2"]
+    assert await polled(members=MEMBERS_MAX + 1) == ["s1"] * 4
 
 
-def test_a_silent_server_is_left() -> None:
-    assert polled(silent="s1") == ["s1", "s2", "s2", "s2"]
-    assert polled(silent="s2") == ["s1", "s2", "s1", "s1"]
+async def test_a_silent_server_is_left() -> None:
+    assert await polled(silent="s1") == ["s1", "s2", "s2", "s2"]
+    assert await polled(silent="s2") == ["s1", "s2", "s1", "s1"]
 
 
-def test_consul_gets_no_polls() -> None:
-    assert polled(consul="s1") == []
-    assert polled(consul="s2") == ["s1"] * 4
+async def test_consul_gets_no_polls() -> None:
+    assert await polled(consul="s1") == []
+    assert await polled(consul="s2") == ["s1"] * 4
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
 @pytest.mark.parametrize(("with_leader", "expected"), [("c", "aacc"), ("", "aaaa")])
-def test_a_server_without_a_leader_is_left_only_for_one_with_a_leader(
+async def test_a_server_without_a_leader_is_left_only_for_one_with_a_leader(
     is_forwarded: bool, with_leader: str, expected: str
 ) -> None:
     router, nodes = Router("dc1", random.Random(0)), []
@@ -87,15 +84,11 @@ def test_a_server_without_a_leader_is_left_only_for_one_with_a_leader(
         failed_server=lambda to: router.failed(servers[to.node]),
         outages=SimpleNamespace(error=lambda _: None, fail_fast=lambda *_, **__: nullcontext()),
     )
-
-    async def poll() -> None:
-        method = methods.SUBSCRIPTION_POLL
-        for number in range(2, 6):
-            request = ChannelRequest(datacenter="dc1", min_query_index=number)
-            if is_forwarded:
-                await CrossDatacenter(peers, Metrics()).send(method, "dc1", request, b"")
-            else:
-                await ViewRoute("dc1", router, peers, lambda: 3).send(method, request, 0)
-
-    asyncio.run(poll())
+    method = methods.SUBSCRIPTION_POLL
+    for number in range(2, 6):
+        request = ChannelRequest(datacenter="dc1", min_query_index=number)
+        if is_forwarded:
+            await CrossDatacenter(peers, Metrics()).send(method, "dc1", request, b"")
+        else:
+            await ViewRoute("dc1", router, peers, lambda: 3).send(method, request, 0)
     assert "".join(nodes) == expected

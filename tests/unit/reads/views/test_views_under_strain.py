@@ -23,7 +23,12 @@ from proconsul.runtime.clients import BUSY, BusyError
 from proconsul.server.streaming import endpoints, forwarding
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import RemoteError
-from tests.support.views_in_memory import ID, Client, nodes, scenario
+from tests.support.views_in_memory import ID, Client, nodes, running_client
+
+pytestmark = pytest.mark.virtual_time
+
+
+client = pytest.fixture(running_client, name="client")
 
 
 def resolve_others_slowly(client: Client, delay_s: float) -> None:
@@ -39,7 +44,6 @@ def resolve_others_slowly(client: Client, delay_s: float) -> None:
     tokens.resolve, tokens.known = slowly, lambda token: known(token) if token == "app" else None
 
 
-@scenario
 async def test_new_views_with_slow_tokens_hold_up_no_watch(client: Client) -> None:
     watch = await client.watch()
     resolve_others_slowly(client, 0.2)
@@ -52,7 +56,6 @@ async def test_new_views_with_slow_tokens_hold_up_no_watch(client: Client) -> No
     assert nodes(await asyncio.wait_for(late, 6)) == ["n1"]
 
 
-@scenario
 async def test_slow_tokens_hold_up_no_revocation(client: Client) -> None:
     resolve_others_slowly(client, 15)
     await client.publisher.subscribe(Subject(Topic.HEALTH, "web"), "other")
@@ -62,7 +65,6 @@ async def test_slow_tokens_hold_up_no_revocation(client: Client) -> None:
         await asyncio.wait_for(watch, 0.1)
 
 
-@scenario
 async def test_a_watch_does_not_go_back_to_the_state_of_a_lagging_server(client: Client) -> None:
     fsm = client.server.context.fsm
     earlier = b"".join(fsm.snapshot())
@@ -75,7 +77,6 @@ async def test_a_watch_does_not_go_back_to_the_state_of_a_lagging_server(client:
     assert nodes(await watch) == ["n1", "n3"]
 
 
-@scenario
 async def test_cached_reads_do_not_freeze_while_a_server_has_no_capacity(client: Client) -> None:
     path = "/v1/health/service/web?cached"
     await client.http.ask(path, "app")
@@ -86,7 +87,6 @@ async def test_cached_reads_do_not_freeze_while_a_server_has_no_capacity(client:
     assert b'"n2"' in (await client.http.ask(path, "app")).body
 
 
-@scenario
 async def test_the_rate_limit_counts_new_views_and_no_heartbeats(client: Client) -> None:
     watch, limits = await client.watch(), client.server.request_limits
     limits.change(Rates(ENFORCING, read=1))
@@ -99,36 +99,31 @@ async def test_the_rate_limit_counts_new_views_and_no_heartbeats(client: Client)
 
 
 @pytest.mark.parametrize("limit", ["CHANNELS_MAX", "VIEWS_MAX"])
-def test_one_address_leaves_capacity_for_others(
-    limit: str, monkeypatch: pytest.MonkeyPatch
+async def test_one_address_leaves_capacity_for_others(
+    client: Client, limit: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def run(client: Client) -> None:
-        routes: Any = client.server
-        channels = endpoints.Channels(client.server.context, client.publisher, routes)
-
-        async def open_from(host: str, number: int) -> None:
-            views = [s.ViewRequest(1, "web", token="app")]
-            request = s.ChannelRequest(channel=f"{number:32}", min_query_index=1, subscribe=views)
-            assert (await channels.poll(request, Call(NOBODY, (host, number)))).events
-
-        for number in range(4):
-            await open_from("10.0.0.1", number)
-        with pytest.raises(BusyError):
-            await open_from("10.0.0.1", 4)
-        await open_from("10.0.0.2", 5)
-
     monkeypatch.setattr(endpoints, limit, 8)
-    scenario(run)()
+    routes: Any = client.server
+    channels = endpoints.Channels(client.server.context, client.publisher, routes)
+
+    async def open_from(host: str, number: int) -> None:
+        views = [s.ViewRequest(1, "web", token="app")]
+        request = s.ChannelRequest(channel=f"{number:32}", min_query_index=1, subscribe=views)
+        assert (await channels.poll(request, Call(NOBODY, (host, number)))).events
+
+    for number in range(4):
+        await open_from("10.0.0.1", number)
+    with pytest.raises(BusyError):
+        await open_from("10.0.0.1", 4)
+    await open_from("10.0.0.2", 5)
 
 
-@scenario
 async def test_a_hidden_service_is_not_even_queried(client: Client) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.delattr(Subject, "query")
         assert nodes(await client.read(service_name="db")) == []
 
 
-@scenario
 async def test_names_that_are_not_utf_8_do_not_break_the_channel(client: Client) -> None:
     row = c.NodeService(id="\udcff", service="web")
     client.server.apply(Type.REGISTER, c.RegisterRequest(node="n2", address="a", service=row))
@@ -140,7 +135,6 @@ async def test_names_that_are_not_utf_8_do_not_break_the_channel(client: Client)
     assert not client.fetched
 
 
-@scenario
 async def test_cached_reads_have_the_age_of_a_server_without_a_leader(client: Client) -> None:
     await client.read()
     client.server.is_leader, client.server.age_ns = False, 60 * 10**9
@@ -151,7 +145,6 @@ async def test_cached_reads_have_the_age_of_a_server_without_a_leader(client: Cl
     assert found[1] == pytest.approx(60, abs=1.5)
 
 
-@scenario
 async def test_fake_digests_and_empty_requests_count_as_reads(client: Client) -> None:
     routes: Any = client.server
     channels = endpoints.Channels(routes.context, client.publisher, routes)
@@ -168,7 +161,6 @@ async def test_fake_digests_and_empty_requests_count_as_reads(client: Client) ->
     assert (await channels.poll(s.ChannelRequest(channel=name, min_query_index=2), call)).is_open
 
 
-@scenario
 async def test_unchanged_views_change_servers_within_a_low_rate_limit(client: Client) -> None:
     for n in range(40):
         client.register("n1", f"web{n}")
@@ -180,7 +172,6 @@ async def test_unchanged_views_change_servers_within_a_low_rate_limit(client: Cl
     assert [event.op for event in client.events] == [s.ViewOp.DELTA] * 40
 
 
-@scenario
 async def test_a_forwarded_channel_ends_with_its_local_token(client: Client) -> None:
     local = {"a", "b"}
     routes: Any = SimpleNamespace(

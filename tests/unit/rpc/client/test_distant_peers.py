@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import msgspec
@@ -22,9 +22,11 @@ from proconsul.rpc.yamux.window import WINDOW_BYTES_MAX
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.wire import yamux as wire
 from tests.support.memory_stream import memory_pair
+
+pytestmark = pytest.mark.virtual_time
+
 
 SERVER = Destination("dc2", "s1", ("10.0.0.1", 8300))
 ROUND_TRIP_S = 0.16
@@ -94,91 +96,72 @@ class Wan:
                 asyncio.get_running_loop().call_at(sent + ROUND_TRIP_S / 2, deliver, data)
 
 
-def on_wan(test: Callable[[Wan], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with TaskScope("wan") as scope:
-            wan = Wan(scope)
-            await wan.call()
-            await wan.call()
-            await asyncio.sleep(5)
-            wan.served.clear()
-            await test(wan)
-            await wan.pool.aclose()
-
-    virtual_time.run(main())
+@pytest.fixture
+async def wan() -> AsyncIterator[Wan]:
+    async with TaskScope("wan") as scope:
+        wan = Wan(scope)
+        await wan.call()
+        await wan.call()
+        await asyncio.sleep(5)
+        wan.served.clear()
+        yield wan
+        await wan.pool.aclose()
 
 
-def test_a_long_response_takes_few_round_trips_and_frees_its_window() -> None:
-    async def test(wan: Wan) -> None:
-        assert await wan.call(size=8_000_000) < 6 * ROUND_TRIP_S
-        assert wan.pool._windows.total == 0
-
-    on_wan(test)
+async def test_a_long_response_takes_few_round_trips_and_frees_its_window(wan: Wan) -> None:
+    assert await wan.call(size=8_000_000) < 6 * ROUND_TRIP_S
+    assert wan.pool._windows.total == 0
 
 
-def test_a_full_link_raises_no_alarm_and_queues_only_the_initial_window() -> None:
-    async def test(wan: Wan) -> None:
-        wan.bytes_per_s = 20_000
-        bulk = asyncio.create_task(wan.call(size=1_500_000))
-        await asyncio.sleep(20)
-        assert await wan.pool.is_responsive(SERVER, now() + 2)
-        assert await wan.call() < wire.INITIAL_WINDOW / wan.bytes_per_s + 1
-        await bulk
-        assert wan.dials == 1
-
-    on_wan(test)
+async def test_a_full_link_raises_no_alarm_and_queues_only_the_initial_window(wan: Wan) -> None:
+    wan.bytes_per_s = 20_000
+    bulk = asyncio.create_task(wan.call(size=1_500_000))
+    await asyncio.sleep(20)
+    assert await wan.pool.is_responsive(SERVER, now() + 2)
+    assert await wan.call() < wire.INITIAL_WINDOW / wan.bytes_per_s + 1
+    await bulk
+    assert wan.dials == 1
 
 
 @pytest.mark.parametrize("reads", [1, 300])
-def test_reads_on_a_forgotten_connection_are_repeated_on_a_new_one(reads: int) -> None:
-    async def test(wan: Wan) -> None:
-        wan.stalled_until[1] = 1e6
-        assert max(await asyncio.gather(*(wan.call() for _ in range(reads)))) < 3
-        assert wan.dials == 2
-
-    on_wan(test)
+async def test_reads_on_a_forgotten_connection_are_repeated_on_a_new_one(
+    wan: Wan, reads: int
+) -> None:
+    wan.stalled_until[1] = 1e6
+    assert max(await asyncio.gather(*(wan.call() for _ in range(reads)))) < 3
+    assert wan.dials == 2
 
 
 @pytest.mark.parametrize("after_s", [10.0, 10.5, 11.0, 11.5, 12.0])
-def test_a_blocking_query_notices_a_forgotten_connection(after_s: float) -> None:
-    async def test(wan: Wan) -> None:
-        wan.responds_at = now() + after_s + 0.01
-        query = asyncio.create_task(wan.call())
-        await asyncio.sleep(after_s)
-        wan.stalled_until[1] = 1e6
-        assert await query < after_s + 4.6
-
-    on_wan(test)
+async def test_a_blocking_query_notices_a_forgotten_connection(wan: Wan, after_s: float) -> None:
+    wan.responds_at = now() + after_s + 0.01
+    query = asyncio.create_task(wan.call())
+    await asyncio.sleep(after_s)
+    wan.stalled_until[1] = 1e6
+    assert await query < after_s + 4.6
 
 
-def test_a_write_on_a_forgotten_connection_is_never_repeated() -> None:
-    async def test(wan: Wan) -> None:
-        wan.stalled_until[1] = 1e6
-        with pytest.raises(TransportError) as raised:
-            await wan.call("KVS.Apply")
-        assert (raised.value.safe_to_retry, wan.served) == (False, [])
-
-    on_wan(test)
-
-
-def test_a_write_succeeds_if_its_connection_was_replaced_needlessly() -> None:
-    async def test(wan: Wan) -> None:
-        wan.stalled_until[1] = now() + 6
+async def test_a_write_on_a_forgotten_connection_is_never_repeated(wan: Wan) -> None:
+    wan.stalled_until[1] = 1e6
+    with pytest.raises(TransportError) as raised:
         await wan.call("KVS.Apply")
-        assert (wan.dials, wan.served) == (2, ["KVS.Apply"])
+    assert (raised.value.safe_to_retry, wan.served) == (False, [])
 
-    on_wan(test)
+
+async def test_a_write_succeeds_if_its_connection_was_replaced_needlessly(wan: Wan) -> None:
+    wan.stalled_until[1] = now() + 6
+    await wan.call("KVS.Apply")
+    assert (wan.dials, wan.served) == (2, ["KVS.Apply"])
 
 
 @pytest.mark.parametrize("busy_s", [2, 5, 20])
-def test_a_busy_server_keeps_its_connection(busy_s: int, caplog: pytest.LogCaptureFixture) -> None:
-    async def test(wan: Wan) -> None:
-        wan.stalled_until = dict.fromkeys(range(20), now() + busy_s) | {1: now() + busy_s + 0.3}
-        await wan.call()
-        await asyncio.sleep(5)
-        assert wan.served == ["KVS.Get"]
-
-    on_wan(test)
+async def test_a_busy_server_keeps_its_connection(
+    wan: Wan, busy_s: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    wan.stalled_until = dict.fromkeys(range(20), now() + busy_s) | {1: now() + busy_s + 0.3}
+    await wan.call()
+    await asyncio.sleep(5)
+    assert wan.served == ["KVS.Get"]
     assert "silent" not in caplog.text
 
 

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import threading
 import time
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -28,7 +27,10 @@ from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request
-from tests.support.rpc_support import NativeDialer, Service, contexts, run, soon
+from tests.support.rpc_support import NativeDialer, Service, contexts, soon
+
+pytestmark = pytest.mark.deadline(60)
+
 
 TAGS = [
     (Purpose.RAFT, b"raft"),
@@ -57,23 +59,22 @@ async def is_closed(stream: PushStream) -> bool:
 
 
 @pytest.mark.parametrize(("purpose", "tag"), TAGS[1:])
-def test_native_tls_goes_by_alpn(authority: TestAuthority, purpose: Purpose, tag: bytes) -> None:
-    async def test() -> None:
-        server = contexts(authority.server("s1", "dc1"))
-        async with Service().listening(server) as listener:
-            stream = await NativeDialer(server).dial(at(listener), purpose, soon())
-            assert await stream.read_exactly(4) == tag
-            await stream.write(b"x" * 100_000)
-            await stream.write_eof()
-            assert await stream.read_exactly(100_000) == b"x" * 100_000
-            assert await stream.read() == b""
-            await stream.aclose()
-
-    run(test)
+async def test_native_tls_goes_by_alpn(
+    authority: TestAuthority, purpose: Purpose, tag: bytes
+) -> None:
+    server = contexts(authority.server("s1", "dc1"))
+    async with Service().listening(server) as listener:
+        stream = await NativeDialer(server).dial(at(listener), purpose, soon())
+        assert await stream.read_exactly(4) == tag
+        await stream.write(b"x" * 100_000)
+        await stream.write_eof()
+        assert await stream.read_exactly(100_000) == b"x" * 100_000
+        assert await stream.read() == b""
+        await stream.aclose()
 
 
 @pytest.mark.parametrize("wrapped", [False, True])
-def test_many_handshakes_concurrently_do_not_hold_the_loop(
+async def test_many_handshakes_concurrently_do_not_hold_the_loop(
     authority: TestAuthority, wrapped: bool
 ) -> None:
     """Raft and gossip live on it."""
@@ -84,7 +85,7 @@ def test_many_handshakes_concurrently_do_not_hold_the_loop(
             await asyncio.sleep(0)
             turns_s.append(time.thread_time() - began)
 
-    async def test(turns_s: list[float]) -> None:
+    async def shake_hands(turns_s: list[float]) -> None:
         service = Service()
         async with service.listening(tls) as listener:
             assert service.loop is not None
@@ -101,27 +102,26 @@ def test_many_handshakes_concurrently_do_not_hold_the_loop(
 
     def longest_iteration() -> float:
         turns_s: list[float] = []
-        run(partial(test, turns_s))
+        asyncio.run_coroutine_threadsafe(shake_hands(turns_s), loop).result()
         return max(turns_s)
 
-    tls = contexts(authority.server("s1", "dc1"))
-    assert_brief(longest_iteration, 0.04)
+    tls, loop = contexts(authority.server("s1", "dc1")), asyncio.get_running_loop()
+    await asyncio.to_thread(assert_brief, longest_iteration, 0.04)
 
 
 @pytest.mark.parametrize(("purpose", "tag"), TAGS[:2])
 @pytest.mark.parametrize("wrapped", [False, True])
-def test_type_bytes(authority: TestAuthority, purpose: Purpose, tag: bytes, wrapped: bool) -> None:
-    async def test() -> None:
-        tls = contexts(authority.server("s1", "dc1"), verify_outgoing=wrapped)
-        async with Service().listening(tls) as listener:
-            stream = await DirectDialer(tls).dial(at(listener), purpose, soon())
-            assert await stream.read_exactly(4) == tag
-            await stream.aclose()
+async def test_type_bytes(
+    authority: TestAuthority, purpose: Purpose, tag: bytes, wrapped: bool
+) -> None:
+    tls = contexts(authority.server("s1", "dc1"), verify_outgoing=wrapped)
+    async with Service().listening(tls) as listener:
+        stream = await DirectDialer(tls).dial(at(listener), purpose, soon())
+        assert await stream.read_exactly(4) == tag
+        await stream.aclose()
 
-    run(test)
 
-
-def test_a_moved_connection_is_closed_by_its_new_loop_if_its_handler_is_cancelled_before_it_begins(
+async def test_a_moved_connection_is_closed_by_its_new_loop_if_its_handler_is_cancelled_before_it_begins(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     closed_on: list[threading.Thread] = []
@@ -139,77 +139,62 @@ def test_a_moved_connection_is_closed_by_its_new_loop_if_its_handler_is_cancelle
         closed_on.append(threading.current_thread())
         await aclose(stream)
 
-    async def test() -> None:
-        async with Service().listening() as listener:
-            stream = await connect(listener.address, soon())
-            await stream.write(b"\x00")
-            await until(lambda: closed_on)
-            assert await is_closed(stream)
-
     monkeypatch.setattr(TcpStream, "move_to", move_and_cancel)
     monkeypatch.setattr(TcpStream, "aclose", record_close)
-    run(test)
+    async with Service().listening() as listener:
+        stream = await connect(listener.address, soon())
+        await stream.write(b"\x00")
+        await until(lambda: closed_on)
+        assert await is_closed(stream)
     assert closed_on[0] is threading.current_thread()
 
 
 @pytest.mark.parametrize("first", [2, 6, 7, 0x16, 0xFF])
-def test_what_is_not_served_is_closed(first: int) -> None:
-    async def test() -> None:
-        async with Service().listening() as listener:
-            stream = await connect(listener.address, soon())
-            await stream.write(bytes([first]))
-            assert await is_closed(stream)
-
-    run(test)
+async def test_what_is_not_served_is_closed(first: int) -> None:
+    async with Service().listening() as listener:
+        stream = await connect(listener.address, soon())
+        await stream.write(bytes([first]))
+        assert await is_closed(stream)
 
 
-def test_plain_is_refused_with_verify_incoming(
+async def test_plain_is_refused_with_verify_incoming(
     authority: TestAuthority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def test() -> None:
+    with caplog.at_level(logging.WARNING, "proconsul.rpc"):
         tls = contexts(authority.server("s1", "dc1"), verify_incoming=True)
         service = Service()
         async with service.listening(tls) as listener:
             stream = await DirectDialer().dial(at(listener), Purpose.RPC_SINGLE, soon())
             assert await is_closed(stream)
         assert service.calls == []
-
-    with caplog.at_level(logging.WARNING, "proconsul.rpc"):
-        run(test)
     assert "Non-TLS connection attempted with VerifyIncoming set" in caplog.text
 
 
-def test_tls_inside_tls_is_refused(authority: TestAuthority) -> None:
-    async def test() -> None:
-        tls = contexts(authority.server("s1", "dc1"), verify_outgoing=True)
-        async with Service().listening(tls) as listener:
-            stream = await connect(listener.address, soon())
-            await stream.write(b"\x03")
-            secure = await client_handshake(stream, tls.client(), deadline=soon())
-            await secure.write(b"\x03")
-            assert await is_closed(secure)
-
-    run(test)
+async def test_tls_inside_tls_is_refused(authority: TestAuthority) -> None:
+    tls = contexts(authority.server("s1", "dc1"), verify_outgoing=True)
+    async with Service().listening(tls) as listener:
+        stream = await connect(listener.address, soon())
+        await stream.write(b"\x03")
+        secure = await client_handshake(stream, tls.client(), deadline=soon())
+        await secure.write(b"\x03")
+        assert await is_closed(secure)
 
 
-def test_native_tls_always_demands_a_certificate(authority: TestAuthority) -> None:
-    async def test() -> None:
-        tls = contexts(authority.server("s1", "dc1"))  # verify_incoming is off
-        bare = TlsContexts(TlsConfig(ca_file=authority.ca_file))
-        async with Service().listening(tls) as listener:
+async def test_native_tls_always_demands_a_certificate(authority: TestAuthority) -> None:
+    tls = contexts(authority.server("s1", "dc1"))  # verify_incoming is off
+    bare = TlsContexts(TlsConfig(ca_file=authority.ca_file))
+    async with Service().listening(tls) as listener:
 
-            async def dial_and_read() -> None:
-                # In TLS 1.3 the refusal may come with the handshake or after it.
-                stream = await NativeDialer(bare).dial(at(listener), Purpose.RPC_MULTI, soon())
-                try:
-                    await stream.read()
-                finally:
-                    await stream.aclose()
+        async def dial_and_read() -> None:
+            # In TLS 1.3 the refusal may come with the handshake or after it.
+            stream = await NativeDialer(bare).dial(at(listener), Purpose.RPC_MULTI, soon())
+            try:
+                await stream.read()
+            finally:
+                await stream.aclose()
 
-            with pytest.raises(TlsClientCertificateError):
-                await dial_and_read()
-
-    run(test)
+        with pytest.raises(TlsClientCertificateError):
+            await dial_and_read()
 
 
 @pytest.mark.parametrize(
@@ -221,17 +206,14 @@ def test_native_tls_always_demands_a_certificate(authority: TestAuthority) -> No
         ("", "dc1", Purpose.RPC_SNAPSHOT, True),
     ],
 )
-def test_permissions_by_certificate(
+async def test_permissions_by_certificate(
     authority: TestAuthority, node: str, datacenter: str, purpose: Purpose, allowed: bool
 ) -> None:
-    async def test() -> None:
-        server = contexts(authority.server("s1", "dc1"))
-        files = authority.server(node, datacenter) if node else authority.client(datacenter)
-        async with Service().listening(server) as listener:
-            stream = await NativeDialer(contexts(files)).dial(at(listener), purpose, soon())
-            assert await is_closed(stream) is not allowed
-
-    run(test)
+    server = contexts(authority.server("s1", "dc1"))
+    files = authority.server(node, datacenter) if node else authority.client(datacenter)
+    async with Service().listening(server) as listener:
+        stream = await NativeDialer(contexts(files)).dial(at(listener), purpose, soon())
+        assert await is_closed(stream) is not allowed
 
 
 @pytest.mark.parametrize(
@@ -246,7 +228,7 @@ def test_permissions_by_certificate(
         ({"verify_incoming": False, "verify_server_hostname": True}, True, "", "dc1", True),
     ],
 )
-def test_permissions_by_certificate_after_a_type_byte(
+async def test_permissions_by_certificate_after_a_type_byte(
     authority: TestAuthority,
     settings: dict[str, bool],
     federated: bool,
@@ -255,74 +237,61 @@ def test_permissions_by_certificate_after_a_type_byte(
     allowed: bool,
 ) -> None:
     """Raft (byte 1) within TLS (byte 3); calls are everybody's."""
-
-    async def test() -> None:
-        server = contexts(authority.server("s1", "dc1"), **{"verify_incoming": True, **settings})
-        files = authority.server(node, datacenter) if node else authority.client(datacenter)
-        dialer = DirectDialer(contexts(files, verify_outgoing=True))
-        service = Service()
-        async with service.listening(server, servers_have_names=federated) as listener:
-            stream = await dialer.dial(at(listener), Purpose.RAFT, soon())
-            assert await is_closed(stream) is not allowed
-            assert (service.metrics.counter("consul.rpc.unauthorized") == 0) is allowed
-            stream = await dialer.dial(at(listener), Purpose.RPC_SNAPSHOT, soon())
-            assert await stream.read_exactly(4) == b"snap"
-            await stream.aclose()
-
-    run(test)
+    server = contexts(authority.server("s1", "dc1"), **{"verify_incoming": True, **settings})
+    files = authority.server(node, datacenter) if node else authority.client(datacenter)
+    dialer = DirectDialer(contexts(files, verify_outgoing=True))
+    service = Service()
+    async with service.listening(server, servers_have_names=federated) as listener:
+        stream = await dialer.dial(at(listener), Purpose.RAFT, soon())
+        assert await is_closed(stream) is not allowed
+        assert (service.metrics.counter("consul.rpc.unauthorized") == 0) is allowed
+        stream = await dialer.dial(at(listener), Purpose.RPC_SNAPSHOT, soon())
+        assert await stream.read_exactly(4) == b"snap"
+        await stream.aclose()
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x03", b"\x16\x03\x01"])
-def test_a_silent_client_is_dropped(authority: TestAuthority, sent: bytes) -> None:
-    async def test() -> None:
-        tls = contexts(authority.server("s1", "dc1"))
-        async with Service().listening(tls, timeout_s=0.05) as listener:
-            stream = await connect(listener.address, soon())
-            if sent:
-                await stream.write(sent)
-            assert await is_closed(stream)
-
-    run(test)
+async def test_a_silent_client_is_dropped(authority: TestAuthority, sent: bytes) -> None:
+    tls = contexts(authority.server("s1", "dc1"))
+    async with Service().listening(tls, timeout_s=0.05) as listener:
+        stream = await connect(listener.address, soon())
+        if sent:
+            await stream.write(sent)
+        assert await is_closed(stream)
 
 
-def test_connections_of_one_address_are_limited() -> None:
-    async def test() -> None:
-        async with Service().listening(max_conns_per_client=2) as listener:
-            held = [await DirectDialer().dial(at(listener), Purpose.RAFT, soon()) for _ in range(2)]
-            for stream in held:
-                assert await stream.read_exactly(4) == b"raft"
-            extra = await connect(listener.address, soon())
-            assert await is_closed(extra)
-            await held[0].aclose()
-            await until(lambda: listener.limiter.held("127.0.0.1") == 1)
-            again = await DirectDialer().dial(at(listener), Purpose.RAFT, soon())
-            assert await again.read_exactly(4) == b"raft"
-            for stream in (*held, again):
-                await stream.aclose()
-
-    run(test)
+async def test_connections_of_one_address_are_limited() -> None:
+    async with Service().listening(max_conns_per_client=2) as listener:
+        held = [await DirectDialer().dial(at(listener), Purpose.RAFT, soon()) for _ in range(2)]
+        for stream in held:
+            assert await stream.read_exactly(4) == b"raft"
+        extra = await connect(listener.address, soon())
+        assert await is_closed(extra)
+        await held[0].aclose()
+        await until(lambda: listener.limiter.held("127.0.0.1") == 1)
+        again = await DirectDialer().dial(at(listener), Purpose.RAFT, soon())
+        assert await again.read_exactly(4) == b"raft"
+        for stream in (*held, again):
+            await stream.aclose()
 
 
-def test_native_tls_is_counted_by_certificate(authority: TestAuthority) -> None:
-    async def test() -> None:
-        server = contexts(authority.server("s1", "dc1"))
-        one = NativeDialer(contexts(authority.server("s1", "dc2")))
-        two = NativeDialer(contexts(authority.server("s2", "dc2")))
-        async with Service().listening(server, max_conns_per_client=2) as listener:
-            listener.limiter.gateways = frozenset({"127.0.0.1"})
-            streams = [
-                await dialer.dial(at(listener), Purpose.RPC_SNAPSHOT, soon())
-                for dialer in (one, one, two, two)
-            ]
-            for stream in streams:
-                assert await stream.read_exactly(4) == b"snap"
-            assert listener.limiter.held("127.0.0.1") == 0
-            extra = await one.dial(at(listener), Purpose.RPC_SNAPSHOT, soon())
-            assert await is_closed(extra)
-            for stream in streams:
-                await stream.aclose()
-
-    run(test)
+async def test_native_tls_is_counted_by_certificate(authority: TestAuthority) -> None:
+    server = contexts(authority.server("s1", "dc1"))
+    one = NativeDialer(contexts(authority.server("s1", "dc2")))
+    two = NativeDialer(contexts(authority.server("s2", "dc2")))
+    async with Service().listening(server, max_conns_per_client=2) as listener:
+        listener.limiter.gateways = frozenset({"127.0.0.1"})
+        streams = [
+            await dialer.dial(at(listener), Purpose.RPC_SNAPSHOT, soon())
+            for dialer in (one, one, two, two)
+        ]
+        for stream in streams:
+            assert await stream.read_exactly(4) == b"snap"
+        assert listener.limiter.held("127.0.0.1") == 0
+        extra = await one.dial(at(listener), Purpose.RPC_SNAPSHOT, soon())
+        assert await is_closed(extra)
+        for stream in streams:
+            await stream.aclose()
 
 
 def test_limiter_allows_gateways_more() -> None:
@@ -338,73 +307,57 @@ def test_limiter_allows_gateways_more() -> None:
     assert all(unlimited.acquire("a") for _ in range(1000))
 
 
-def test_dialling_names_the_hop(authority: TestAuthority) -> None:
-    async def test() -> None:
-        tls = contexts(
-            authority.server("s1", "dc2"), verify_outgoing=True, verify_server_hostname=True
+async def test_dialling_names_the_hop(authority: TestAuthority) -> None:
+    tls = contexts(authority.server("s1", "dc2"), verify_outgoing=True, verify_server_hostname=True)
+    async with Service().listening(tls) as listener:
+        with pytest.raises(HopError, match=r"TLS failed.*server\.dc1\.consul"):
+            await DirectDialer(tls).dial(at(listener), Purpose.RAFT, soon())
+        address = listener.address
+    with pytest.raises(HopError, match=r"dial failed.*connection refused"):
+        await DirectDialer().dial(Destination("dc1", "s1", address), Purpose.RAFT, soon())
+    with pytest.raises(HopError, match="mesh gateways only"):
+        await DirectDialer().dial(
+            Destination("dc1", "s1", address), Purpose.WAN_GOSSIP_STREAM, soon()
         )
-        async with Service().listening(tls) as listener:
-            with pytest.raises(HopError, match=r"TLS failed.*server\.dc1\.consul"):
-                await DirectDialer(tls).dial(at(listener), Purpose.RAFT, soon())
-            address = listener.address
-        with pytest.raises(HopError, match=r"dial failed.*connection refused"):
-            await DirectDialer().dial(Destination("dc1", "s1", address), Purpose.RAFT, soon())
-        with pytest.raises(HopError, match="mesh gateways only"):
-            await DirectDialer().dial(
-                Destination("dc1", "s1", address), Purpose.WAN_GOSSIP_STREAM, soon()
-            )
-
-    run(test)
 
 
-def test_an_error_leaves_its_stream_open() -> None:
+async def test_an_error_leaves_its_stream_open() -> None:
     """Consul closes it after an unknown method."""
-
-    async def test() -> None:
-        service = Service()
-        async with service.listening() as listener:
-            dialer = DirectDialer()
-            stream = await dialer.dial(at(listener), Purpose.RPC_MULTI, soon())
-            session = YamuxSession(stream, client=True)
-            calls = RpcClientStream(await session.open_stream())
-            with pytest.raises(RemoteError, match="no such thing"):
-                await calls.call("Test.Fail", b"\x80")
-            assert await calls.call("Test.Echo", b"\xa1x") == b"\xa1x"
-            await session.aclose()
-
-    run(test)
+    service = Service()
+    async with service.listening() as listener:
+        dialer = DirectDialer()
+        stream = await dialer.dial(at(listener), Purpose.RPC_MULTI, soon())
+        session = YamuxSession(stream, client=True)
+        calls = RpcClientStream(await session.open_stream())
+        with pytest.raises(RemoteError, match="no such thing"):
+            await calls.call("Test.Fail", b"\x80")
+        assert await calls.call("Test.Echo", b"\xa1x") == b"\xa1x"
+        await session.aclose()
 
 
-def test_calls_of_a_lost_connection_end_a_few_at_a_time() -> None:
+async def test_calls_of_a_lost_connection_end_a_few_at_a_time() -> None:
     calls = 400
-
-    async def test() -> None:
-        service = Service()
-        async with service.listening() as listener:
-            stream = await DirectDialer().dial(at(listener), Purpose.RPC_MULTI, soon())
-            session = YamuxSession(stream, client=True)
-            for _ in range(calls):
-                (await session.open_stream()).write_nowait(encode_request("Test.Slow", 1, b"\x80"))
-            await until(lambda: len(service.calls) == calls)
-            session.abort()
-            most = before = 0
-            async with asyncio.timeout(10):
-                while service.cancelled < calls:
-                    await asyncio.sleep(0)
-                    most, before = max(most, service.cancelled - before), service.cancelled
-        assert most < calls // 2
-
-    run(test)
+    service = Service()
+    async with service.listening() as listener:
+        stream = await DirectDialer().dial(at(listener), Purpose.RPC_MULTI, soon())
+        session = YamuxSession(stream, client=True)
+        for _ in range(calls):
+            (await session.open_stream()).write_nowait(encode_request("Test.Slow", 1, b"\x80"))
+        await until(lambda: len(service.calls) == calls)
+        session.abort()
+        most = before = 0
+        async with asyncio.timeout(10):
+            while service.cancelled < calls:
+                await asyncio.sleep(0)
+                most, before = max(most, service.cancelled - before), service.cancelled
+    assert most < calls // 2
 
 
 @pytest.mark.parametrize("purpose", [Purpose.RAFT, Purpose.RPC_GOSSIP])
-def test_even_a_server_cannot_speak_raft_in_the_form_that_passes_gateways(
+async def test_even_a_server_cannot_speak_raft_in_the_form_that_passes_gateways(
     authority: TestAuthority, purpose: Purpose
 ) -> None:
-    async def test() -> None:
-        dialer = NativeDialer(contexts(authority.server("s2", "dc1")))
-        async with Service().listening(contexts(authority.server("s1", "dc1"))) as listener:
-            with pytest.raises(TlsError):
-                await dialer.dial(at(listener), purpose, soon())
-
-    run(test)
+    dialer = NativeDialer(contexts(authority.server("s2", "dc1")))
+    async with Service().listening(contexts(authority.server("s1", "dc1"))) as listener:
+        with pytest.raises(TlsError):
+            await dialer.dial(at(listener), purpose, soon())

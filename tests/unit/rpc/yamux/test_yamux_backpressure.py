@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack
 
-import uvloop
-
 from proconsul.net import tcp, tcp_server
 from proconsul.rpc.yamux.session import CONTROL_BACKLOG_BYTES, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
@@ -15,7 +13,7 @@ from proconsul.testing.waiting import until
 STREAMS, ANSWER = 200, bytes(range(256)) * 1200
 
 
-def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -> None:
+async def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -> None:
     async def main(stack: AsyncExitStack) -> None:
         accepted, sessions = list[YamuxStream](), list[YamuxSession]()
 
@@ -45,8 +43,5 @@ def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -> None
         for stream in long:
             assert await stream.read_exactly(len(ANSWER)) == ANSWER
 
-    async def run() -> None:
-        async with AsyncExitStack() as stack, asyncio.timeout(60):
-            await main(stack)
-
-    uvloop.run(run())
+    async with AsyncExitStack() as stack, asyncio.timeout(60):
+        await main(stack)

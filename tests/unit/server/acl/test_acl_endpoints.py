@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +22,7 @@ from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
 from proconsul.util.errors import ProconsulError
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
+from tests.support.blocking import run_blocking
 
 WRITER = authorizer([parse_rules('acl = "write"')], default_allow=False)
 READER = authorizer([parse_rules('acl = "read"')], default_allow=False)
@@ -44,7 +44,7 @@ class Asked(AclInMemory):
     def __call__(self, method: str, request: Any, may: Authorizer = WRITER) -> Any:
         endpoint = self._table[METHODS[f"ACL.{method}"]]
         request = self.prepared(method, request)
-        return asyncio.run(endpoint.handler(request, Call(may, None)))
+        return run_blocking(endpoint.handler(request, Call(may, None)))
 
     def token(self, **fields: Any) -> t.ACLToken:
         made: t.ACLToken = self("TokenSet", r.ACLTokenSetRequest(acl_token=t.ACLToken(**fields)))
@@ -197,7 +197,7 @@ def _with_management_policy(data_dir: Path) -> Asked:
     asked.server.index = 20
     builtin = t.ACLPolicy(id=t.POLICY_MANAGEMENT_ID, name="global-management")
     command = r.ACLPolicyBatchSetRequest([builtin])
-    asyncio.run(asked.server.apply(MessageType.ACL_POLICY_SET, command))
+    run_blocking(asked.server.apply(MessageType.ACL_POLICY_SET, command))
     return asked
 
 

@@ -18,6 +18,7 @@ from proconsul.state.table import POLICIES, TOKENS
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.gotime import encode_time
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
+from tests.support.blocking import run_blocking
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 
@@ -26,10 +27,10 @@ class Leader(AclInMemory):
     """The ACLs of a server that leads."""
 
     def put(self, type_: MessageType, request: Any) -> None:
-        asyncio.run(self.server.apply(type_, request))
+        run_blocking(self.server.apply(type_, request))
 
     def initialize(self) -> None:
-        asyncio.run(acl_leader.initialize(self.system))
+        run_blocking(acl_leader.initialize(self.system))
 
     def secrets(self) -> list[str]:
         return [row.secret_id for row in run_to_completion(self.system.rows.all(TOKENS)).value]
@@ -90,7 +91,7 @@ def test_old_tokens_get_accessors() -> None:
 
 
 @pytest.mark.parametrize("primary", [True, False])
-def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(acl_leader, "ROUND_S", 0.001)
     leader = Leader("dc1" if primary else "dc2")
     leader.initialize()
@@ -106,22 +107,16 @@ def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch
     legacy = ACL(id="old", type=t.TYPE_CLIENT)
     leader.put(MessageType.ACL, r.ACLRequest(op="set", acl=legacy))
     expected = ["anonymous", "old"] if primary else ["global", "old"]
-
-    async def work() -> None:
-        leader_routines = acl_leader.leader_routines(
-            leader.system, is_primary=leader.system.is_primary
-        )
-        started = [asyncio.ensure_future(loop()) for loop in leader_routines.values()]
-        try:
-            async with asyncio.timeout(30):
-                while leader.secrets() != expected or (  # noqa: ASYNC110
-                    primary and leader.system.rows.tokens_to_upgrade(1).value
-                ):
-                    await asyncio.sleep(0.001)
-        finally:
-            for task in started:
-                task.cancel()
-            await asyncio.wait(started)
-
-    asyncio.run(work())
+    leader_routines = acl_leader.leader_routines(leader.system, is_primary=leader.system.is_primary)
+    started = [asyncio.ensure_future(loop()) for loop in leader_routines.values()]
+    try:
+        async with asyncio.timeout(30):
+            while leader.secrets() != expected or (  # noqa: ASYNC110
+                primary and leader.system.rows.tokens_to_upgrade(1).value
+            ):
+                await asyncio.sleep(0.001)
+    finally:
+        for task in started:
+            task.cancel()
+        await asyncio.wait(started)
     assert "local" in leader.forgotten

@@ -119,19 +119,17 @@ async def _rounds(secondary: Secondary, until: Any) -> acl.AclReplication:
     return replication
 
 
-def test_rounds_copy_and_the_status_says_up_to_where() -> None:
+async def test_rounds_copy_and_the_status_says_up_to_where() -> None:
     secondary = Secondary()
     secondary.policies = [_policy(1, rules="x"), _policy(2)]
     secondary.tokens = [
         t.ACLToken(accessor_id=_id(9), secret_id="s", policies=[t.ACLLink(_id(1))]).hashed()
     ]
     old = r.ACLPolicyBatchSetRequest([_policy(3)])
-    asyncio.run(secondary.server.apply(MessageType.ACL_POLICY_SET, old))
-    replication = asyncio.run(
-        _rounds(
-            secondary,
-            lambda all_: all(loop.status.committed_index for loop in all_.loops.values()),
-        )
+    await secondary.server.apply(MessageType.ACL_POLICY_SET, old)
+    replication = await _rounds(
+        secondary,
+        lambda all_: all(loop.status.committed_index for loop in all_.loops.values()),
     )
     assert [row.name for row in run_to_completion(secondary.rows.all(POLICIES)).value] == [
         "p1",
@@ -148,21 +146,19 @@ def test_rounds_copy_and_the_status_says_up_to_where() -> None:
     assert (status.raw_last_error, status.running) == (ZERO_TIME, False)
 
 
-def test_hidden_secrets_are_never_committed() -> None:
+async def test_hidden_secrets_are_never_committed() -> None:
     secondary = Secondary(redacted=True)
     secondary.tokens = [t.ACLToken(accessor_id=_id(9), secret_id=t.REDACTED).hashed()]
-    replication = asyncio.run(
-        _rounds(secondary, lambda all_: all_.loops["token"].status.failures > 0)
-    )
+    replication = await _rounds(secondary, lambda all_: all_.loops["token"].status.failures > 0)
     assert "does not grant acl:write" in replication.loops["token"].status.last_error
     assert run_to_completion(secondary.rows.tokens(local=True, global_=True)).value == []
     assert replication.status().raw_last_error != ZERO_TIME
 
 
-def test_a_missing_token_is_reported_and_nothing_is_asked() -> None:
+async def test_a_missing_token_is_reported_and_nothing_is_asked() -> None:
     secondary = Secondary()
     secondary.replication_token = ""
-    replication = asyncio.run(_rounds(secondary, lambda all_: all_.loops["role"].status.failures))
+    replication = await _rounds(secondary, lambda all_: all_.loops["role"].status.failures)
     assert "no replication token is set" in replication.loops["role"].status.problem
     assert secondary.calls == []
 
@@ -171,68 +167,54 @@ def _progress() -> RoundProgress:
     return RoundProgress(ReplicationStatus(), RateLimiter(100.0, 10), logging.getLogger())
 
 
-def test_policies_that_change_names_with_each_other_are_followed() -> None:
+async def test_policies_that_change_names_with_each_other_are_followed() -> None:
     """Neither could be written before the other: the round would fail for ever."""
-
-    async def test() -> None:
-        secondary = Secondary()
-        policies = acl.AclReplica(secondary.server, ReplicatedPolicies(secondary.server))
-        one, two = (
-            t.ACLPolicy(id=_id(n), name=f"p{n}", rules=f"# {n}", modify_index=5) for n in (1, 2)
-        )
-        for rows in ([one, two], [replace(one, name="P2"), replace(two, name="p1")]):
-            secondary.policies = [row.hashed() for row in rows]
-            await policies.commit((await policies.fetch(0, "token"))[1], 0, _progress())
-            found = run_to_completion(secondary.rows.all(POLICIES)).value
-            assert [(row.id, row.name, row.rules) for row in found] == [
-                (row.id, row.name, row.rules) for row in secondary.policies
-            ]
-            assert [row.raw_hash for row in found] == [row.raw_hash for row in secondary.policies]
-
-    asyncio.run(test())
+    secondary = Secondary()
+    policies = acl.AclReplica(secondary.server, ReplicatedPolicies(secondary.server))
+    one, two = (
+        t.ACLPolicy(id=_id(n), name=f"p{n}", rules=f"# {n}", modify_index=5) for n in (1, 2)
+    )
+    for rows in ([one, two], [replace(one, name="P2"), replace(two, name="p1")]):
+        secondary.policies = [row.hashed() for row in rows]
+        await policies.commit((await policies.fetch(0, "token"))[1], 0, _progress())
+        found = run_to_completion(secondary.rows.all(POLICIES)).value
+        assert [(row.id, row.name, row.rules) for row in found] == [
+            (row.id, row.name, row.rules) for row in secondary.policies
+        ]
+        assert [row.raw_hash for row in found] == [row.raw_hash for row in secondary.policies]
 
 
-def test_a_role_takes_the_name_of_another() -> None:
-    async def test() -> None:
-        secondary = Secondary()
-        roles = acl.AclReplica(secondary.server, ReplicatedRoles(secondary.server))
-        before = [t.ACLRole(id=_id(n), name=f"r{n}", modify_index=5).hashed() for n in (1, 2)]
-        after = [replace(before[0], name="r2").hashed(), replace(before[1], name="r3").hashed()]
-        for rows in (before, after):
-            await roles.commit(acl.AclChanges([], rows), 0, _progress())
-            assert [row.name for row in run_to_completion(secondary.rows.all(ROLES)).value] == [
-                r.name for r in rows
-            ]
-
-    asyncio.run(test())
+async def test_a_role_takes_the_name_of_another() -> None:
+    secondary = Secondary()
+    roles = acl.AclReplica(secondary.server, ReplicatedRoles(secondary.server))
+    before = [t.ACLRole(id=_id(n), name=f"r{n}", modify_index=5).hashed() for n in (1, 2)]
+    after = [replace(before[0], name="r2").hashed(), replace(before[1], name="r3").hashed()]
+    for rows in (before, after):
+        await roles.commit(acl.AclChanges([], rows), 0, _progress())
+        assert [row.name for row in run_to_completion(secondary.rows.all(ROLES)).value] == [
+            r.name for r in rows
+        ]
 
 
-def test_the_end_of_a_term_does_not_stop_the_next_one() -> None:
-    async def test() -> None:
-        secondary = Secondary()
-        replication = acl.AclReplication(secondary.server)
-        loop = replication.loops["policy"]
-        old = asyncio.ensure_future(loop.run())
-        await asyncio.sleep(0)
-        new = asyncio.ensure_future(loop.run())
-        await asyncio.sleep(0)
-        old.cancel()
-        await asyncio.wait([old])
-        assert replication.status().running
-        new.cancel()
-        await asyncio.wait([new])
-        assert not replication.status().running
-
-    asyncio.run(test())
+async def test_the_end_of_a_term_does_not_stop_the_next_one() -> None:
+    secondary = Secondary()
+    replication = acl.AclReplication(secondary.server)
+    loop = replication.loops["policy"]
+    old = asyncio.ensure_future(loop.run())
+    await asyncio.sleep(0)
+    new = asyncio.ensure_future(loop.run())
+    await asyncio.sleep(0)
+    old.cancel()
+    await asyncio.wait([old])
+    assert replication.status().running
+    new.cancel()
+    await asyncio.wait([new])
+    assert not replication.status().running
 
 
-def test_the_status_has_the_message_of_the_last_error() -> None:
+async def test_the_status_has_the_message_of_the_last_error() -> None:
     """Consul #10612."""
-
-    async def run() -> None:
-        secondary = Secondary(redacted=True)
-        secondary.tokens = [t.ACLToken(accessor_id=_id(1), secret_id="s").hashed()]
-        replication = await _rounds(secondary, lambda each: each.status().last_error_message)
-        assert "acl:write" in replication.status().last_error_message
-
-    asyncio.run(run())
+    secondary = Secondary(redacted=True)
+    secondary.tokens = [t.ACLToken(accessor_id=_id(1), secret_id="s").hashed()]
+    replication = await _rounds(secondary, lambda each: each.status().last_error_message)
+    assert "acl:write" in replication.status().last_error_message

@@ -5,11 +5,18 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType
-from tests.support.views_in_memory import ID, Client, scenario
+from tests.support.views_in_memory import ID, Client, running_client
+
+pytestmark = pytest.mark.virtual_time
+
+
+client = pytest.fixture(running_client, name="client")
 
 
 async def is_filtered(http: Any, path: str, token: str = "app") -> bool:
@@ -19,7 +26,6 @@ async def is_filtered(http: Any, path: str, token: str = "app") -> bool:
     return b"X-Consul-Results-Filtered-By-Acls: true" in response.head
 
 
-@scenario
 async def test_a_view_reports_hidden_instances_for_as_long_as_they_exist(client: Client) -> None:
     client.allow(nodes="n")
 
@@ -45,7 +51,6 @@ async def test_a_view_reports_hidden_instances_for_as_long_as_they_exist(client:
     assert not client.fetched
 
 
-@scenario
 async def test_hidden_keys_count_by_whole_names_and_reach_cached_responses(client: Client) -> None:
     server = client.server
     policy = t.ACLPolicy(id=ID, name="app", rules='key_prefix "app/own/" { policy = "read" }')
@@ -60,7 +65,6 @@ async def test_hidden_keys_count_by_whole_names_and_reach_cached_responses(clien
         server.put("app/secret", b"")
 
 
-@scenario
 async def test_the_anonymous_token_shares_no_result_with_a_token_of_equal_rules(
     client: Client,
 ) -> None:

@@ -77,31 +77,28 @@ class World:
     ],
     ids=["policies", "rules", "roles", "identities"],
 )
-def test_a_large_token_is_resolved(
+async def test_a_large_token_is_resolved(
     fields: Callable[[World], dict[str, Any]],
 ) -> None:
     world = World()
     world.token(**fields(world))
-    asyncio.run(world.resolver.resolve("s"))
+    await world.resolver.resolve("s")
     permissions = world.resolver.known("s")
     assert permissions is not None
     assert permissions.key_read("0/0") or permissions.service_write("s499")
     assert not permissions.key_read("other")
 
 
-def test_permissions_that_changed_during_a_resolution_are_not_remembered() -> None:
-    async def scene() -> None:
-        world = World()
-        world.token(policies=world.policies(200, 1))
-        assert world.resolver.known("s") is None
-        earlier = asyncio.ensure_future(world.resolver.resolve("s"))
-        for _ in range(50):
-            await asyncio.sleep(0)
-        world.policies(1, 1, "deny")
-        assert (await earlier).key_read("0/0")
-        assert not (world.resolver.known("s") or await world.resolver.resolve("s")).key_read("0/0")
-
-    asyncio.run(scene())
+async def test_permissions_that_changed_during_a_resolution_are_not_remembered() -> None:
+    world = World()
+    world.token(policies=world.policies(200, 1))
+    assert world.resolver.known("s") is None
+    earlier = asyncio.ensure_future(world.resolver.resolve("s"))
+    for _ in range(50):
+        await asyncio.sleep(0)
+    world.policies(1, 1, "deny")
+    assert (await earlier).key_read("0/0")
+    assert not (world.resolver.known("s") or await world.resolver.resolve("s")).key_read("0/0")
 
 
 def test_queries_about_all_names_do_not_walk_the_rules() -> None:

@@ -17,7 +17,7 @@ from proconsul.rpc import methods
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.issuer_support import Issuer, serving_issuer
-from tests.support.promotion_support import Federation, federation, on_a_loop
+from tests.support.promotion_support import Federation, federation
 
 ISSUER = Issuer()
 HOUR_NS = 3600 * 10**9
@@ -56,7 +56,6 @@ def holders(world: Federation, token: t.ACLToken) -> set[str]:
     return {dc for dc, server in servers if server.store.acl.token_by_secret(token.secret_id).value}
 
 
-@on_a_loop
 async def test_rules_of_all_types_grant_what_their_selectors_match(tmp_path: Path) -> None:
     async with federation(tmp_path, 1) as world:
         await set_method(world, "dc1", max_token_ttl_ns=HOUR_NS)
@@ -94,7 +93,6 @@ async def test_rules_of_all_types_grant_what_their_selectors_match(tmp_path: Pat
         assert not holders(world, root) | holders(world, later)
 
 
-@on_a_loop
 async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path) -> None:
     async with federation(tmp_path, 1) as world:
         await set_method(world, "dc1")
@@ -137,7 +135,6 @@ async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path)
                 await refused
 
 
-@on_a_loop
 async def test_the_locality_of_tokens_follows_the_primary(tmp_path: Path) -> None:
     async with federation(tmp_path) as world:
         with pytest.raises(ProconsulError, match="only be used in the primary"):
@@ -166,7 +163,6 @@ async def test_the_locality_of_tokens_follows_the_primary(tmp_path: Path) -> Non
         await until(lambda: not holders(world, old))
 
 
-@on_a_loop
 async def test_an_issuer_that_hangs_delays_only_its_own_logins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,7 +185,6 @@ async def test_an_issuer_that_hangs_delays_only_its_own_logins(
             assert "was changed during the login" in str(outcome)
 
 
-@on_a_loop
 async def test_the_read_only_policy_is_stored_on_first_use_even_in_a_secondary(
     tmp_path: Path,
 ) -> None:
@@ -221,7 +216,6 @@ async def test_the_read_only_policy_is_stored_on_first_use_even_in_a_secondary(
                 await world.rpc("dc1", method, **fields)
 
 
-@on_a_loop
 async def test_a_missing_claim_does_not_shorten_a_bound_name(tmp_path: Path) -> None:
     async with federation(tmp_path, 1) as world:
         await world.rpc("dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="admin"))
@@ -237,7 +231,6 @@ async def test_a_missing_claim_does_not_shorten_a_bound_name(tmp_path: Path) -> 
                 await login(world, "dc1", kind)
 
 
-@on_a_loop
 async def test_a_login_cannot_be_cloned_and_its_rule_cannot_be_moved(tmp_path: Path) -> None:
     async with federation(tmp_path, 1) as world:
         await set_method(world, "dc1")
@@ -256,7 +249,6 @@ async def test_a_login_cannot_be_cloned_and_its_rule_cannot_be_moved(tmp_path: P
                 await bind(world, "dc1", **fields)
 
 
-@on_a_loop
 async def test_a_login_needs_a_known_method_and_no_token(tmp_path: Path) -> None:
     async with federation(tmp_path, 1) as world:
         await set_method(world, "dc1")
@@ -269,7 +261,6 @@ async def test_a_login_needs_a_known_method_and_no_token(tmp_path: Path) -> None
                 await world.rpc("dc1", methods.ACL_LOGIN, **fields)
 
 
-@on_a_loop
 async def test_a_missing_claim_satisfies_no_comparison_but_only_its_negation(
     tmp_path: Path,
 ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -20,6 +19,7 @@ from proconsul.server.acl.tokens import Tokens
 from proconsul.state.table import TOKENS
 from proconsul.util.steps import Steps, run_to_completion
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import may
 
 IDS = [f"5a000000-0000-0000-0000-{number:012}" for number in range(2000)]
@@ -31,7 +31,7 @@ def steps_of(steps: Steps[Any]) -> int:
 
 
 def _write(acl: AclInMemory, tokens: list[t.ACLToken]) -> None:
-    asyncio.run(acl.server.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest(tokens)))
+    run_blocking(acl.server.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest(tokens)))
 
 
 @pytest.fixture(scope="module")
@@ -59,20 +59,20 @@ def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
     assert rows_of_token(["a"] * 28_000, {"a": "policy"}) == ["policy"]
 
 
-def test_a_caller_without_permissions_does_not_learn_whether_an_accessor_exists(
+async def test_a_caller_without_permissions_does_not_learn_whether_an_accessor_exists(
     acl: AclInMemory,
 ) -> None:
-    def answer(accessor: str) -> r.ACLTokenBatchResponse:
+    async def answer(accessor: str) -> r.ACLTokenBatchResponse:
         request = r.ACLTokenBatchGetRequest(accessor_ids=[accessor])
-        return asyncio.run(Tokens(acl.system).batch_read(request, NOBODY))
+        return await Tokens(acl.system).batch_read(request, NOBODY)
 
-    assert answer(IDS[0]) == answer(IDS[0].replace("5a", "5b"))
+    assert await answer(IDS[0]) == await answer(IDS[0].replace("5a", "5b"))
 
 
-def test_the_rules_of_a_legacy_token_are_parsed_once() -> None:
+async def test_the_rules_of_a_legacy_token_are_parsed_once() -> None:
     acl = AclInMemory()
     _write(acl, [t.ACLToken(IDS[0], "old", type="client", rules='key "a" { policy = "read" }')])
     request, legacy = r.ACLPolicyResolveLegacyRequest(acl="old"), Legacy(acl.system)
-    first = asyncio.run(legacy.get_policy(request, NOBODY))
-    assert asyncio.run(legacy.get_policy(request, NOBODY)) == first
+    first = await legacy.get_policy(request, NOBODY)
+    assert await legacy.get_policy(request, NOBODY) == first
     assert acl.system.resolver._parse.cache_info().misses == 1

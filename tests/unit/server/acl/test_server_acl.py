@@ -111,19 +111,16 @@ def test_tokens_of_before_consul_1_4_carry_their_rules() -> None:
     assert not client.key_read("b")
 
 
-def test_a_secondary_that_replicates_no_tokens_has_to_ask() -> None:
-    async def scene() -> None:
-        world = World(is_primary=False)
-        world.token("s")
-        assert world.resolver.known("s") is None
-        replicating = World(is_primary=False, replicates=True)
-        assert replicating.resolver.known("s") is None  # nothing has arrived yet
-        replicating.token("s")
-        assert replicating.resolver.known("s") is not None
-        with pytest.raises(errors.AclNotFoundError):
-            replicating.resolver.known("other")
-
-    asyncio.run(scene())
+async def test_a_secondary_that_replicates_no_tokens_has_to_ask() -> None:
+    world = World(is_primary=False)
+    world.token("s")
+    assert world.resolver.known("s") is None
+    replicating = World(is_primary=False, replicates=True)
+    assert replicating.resolver.known("s") is None  # nothing has arrived yet
+    replicating.token("s")
+    assert replicating.resolver.known("s") is not None
+    with pytest.raises(errors.AclNotFoundError):
+        replicating.resolver.known("other")
 
 
 def test_rules_that_cannot_be_read_are_an_error_of_their_policy() -> None:

@@ -17,7 +17,7 @@ from proconsul.server.reads import RequestError
 from tests.support.endpoint_support import ServerInMemory, only_ok, registration
 
 
-def test_coordinates_are_gathered_and_written_in_batches(
+async def test_coordinates_are_gathered_and_written_in_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(coordinates, "COORDINATE_BATCH", 2)
@@ -51,13 +51,13 @@ def test_coordinates_are_gathered_and_written_in_batches(
         rows = server.call(methods.COORDINATE_LIST_NODES, o.DCSpecificRequest()).coordinates
         return [r.node for r in rows]
 
-    asyncio.run(flush(lambda: server.store.coordinates.all().value != []))
+    await flush(lambda: server.store.coordinates.all().value != [])
     assert stored() == ["ok-0", "ok-1", "ok-2", "ok-3"]  # what is too much waits for the next
     own = server.call(methods.COORDINATE_NODE, o.NodeSpecificRequest(node="ok-1"))
     assert own.coordinates[0].coord == good
     server.refuses = 1
     server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-4", coord=good))
-    asyncio.run(flush(lambda: server.refuses == 0))
+    await flush(lambda: server.refuses == 0)
     server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-5", coord=good))
-    asyncio.run(flush(lambda: len(server.store.coordinates.all().value) == 5))
+    await flush(lambda: len(server.store.coordinates.all().value) == 5)
     assert stored()[-1] == "ok-5"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -59,28 +58,30 @@ def server() -> ServerInMemory:
 
 
 @pytest.mark.parametrize("method", READS)
-def test_who_may_read_nothing_is_answered_without_any_row_being_looked_at(
+async def test_who_may_read_nothing_is_answered_without_any_row_being_looked_at(
     server: ServerInMemory, method: Method, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ReadSnapshots, "take", lambda _views: {})
     monkeypatch.delattr("proconsul.state.catalog.queries.in_order")
     monkeypatch.delattr("proconsul.state.catalog.queries.node_info")
-    answer = asyncio.run(server.table[method].handler(READS[method], Call(NOBODY, None)))
+    answer = await server.table[method].handler(READS[method], Call(NOBODY, None))
     assert answer.index >= 7
 
 
-def test_a_transaction_does_not_read_the_whole_store_many_times(server: ServerInMemory) -> None:
+async def test_a_transaction_does_not_read_the_whole_store_many_times(
+    server: ServerInMemory,
+) -> None:
     """One tree may have any size; what several give is in memory together."""
 
-    def read(trees: int) -> TxnReadResponse:
+    async def read(trees: int) -> TxnReadResponse:
         ops = [TxnOp(kv=TxnKVOp(kv.KV_GET_TREE, DirEntry.of("k")))] * trees
         endpoint = server.table[methods.TXN_READ]
-        answer: TxnReadResponse = asyncio.run(
-            endpoint.handler(TxnReadRequest(ops=ops), Call(EVERYBODY, None))  # type: ignore[arg-type]
+        answer: TxnReadResponse = await endpoint.handler(
+            TxnReadRequest(ops=ops), Call(EVERYBODY, None)
         )
         return answer
 
-    assert len(read(1).results or ()) == KEYS
-    assert len(read(5).results or ()) == 5 * KEYS
+    assert len((await read(1)).results or ()) == KEYS
+    assert len((await read(5)).results or ()) == 5 * KEYS
     with pytest.raises(RequestError, match="read them one by one"):
-        read(20)
+        await read(20)

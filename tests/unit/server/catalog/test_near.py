@@ -13,6 +13,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.server.catalog.coordinates import COORDINATE_BATCH, COORDINATE_BATCHES_MAX
 from proconsul.server.reads import RequestError
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, registration
 
 
@@ -26,7 +27,7 @@ def placed(*rows: co.NodeCoordinate) -> ServerInMemory:
         service = c.NodeService(id="web", service="web")
         check = c.HealthCheck(check_id="up", name="up", status=c.PASSING, service_id="web")
         server.call(methods.CATALOG_REGISTER, registration(node=node, service=service, check=check))
-    asyncio.run(server.apply(MessageType.COORDINATE_BATCH_UPDATE, list(rows), may_ignore=True))
+    run_blocking(server.apply(MessageType.COORDINATE_BATCH_UPDATE, list(rows), may_ignore=True))
     return server
 
 
@@ -64,7 +65,7 @@ def test_a_missing_coordinate_is_invalid() -> None:
         placed().call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="a"))
 
 
-def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
+async def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     server = placed()
@@ -80,14 +81,10 @@ def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
         server.call(methods.CATALOG_REGISTER, registration(node=f"real{number}"))
         update = co.CoordinateUpdateRequest(node=f"real{number}", coord=far("", 9).coord)
         server.call(methods.COORDINATE_UPDATE, update)
-
-    async def flush() -> None:
-        flushing = asyncio.ensure_future(server.subsystems["catalog"].loops["coordinates"]())
-        async with asyncio.timeout(10):
-            while "number_discarded" not in caplog.text:  # noqa: ASYNC110 - a line of the log
-                await asyncio.sleep(0)
-        flushing.cancel()
-
-    asyncio.run(flush())
+    flushing = asyncio.ensure_future(server.subsystems["catalog"].loops["coordinates"]())
+    async with asyncio.timeout(10):
+        while "number_discarded" not in caplog.text:  # noqa: ASYNC110 - a line of the log
+            await asyncio.sleep(0)
+    flushing.cancel()
     (report,) = [line for line in caplog.messages if "number_discarded" in line]
     assert report.endswith("number_discarded=4"), "three invented nodes and one real node"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from typing import Any
 
@@ -48,17 +47,13 @@ class _State:
         return self.fsm.apply(self.index, encode_command(type_, request))
 
 
-def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
+async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
     state = _State()
     original, copy = _server("a", id=ONE_ID), _server("b", id=ONE_ID)
     copy = msgspec.structs.replace(copy, address=("10.9.9.9", 8301))
-
-    async def run() -> None:
-        request = reconcile.alive(original, state.store, "dc1")
-        assert request is not None
-        assert await state.apply(MessageType.REGISTER, request) is None
-
-    asyncio.run(run())
+    request = reconcile.alive(original, state.store, "dc1")
+    assert request is not None
+    assert await state.apply(MessageType.REGISTER, request) is None
     members = [original, copy]
     assert [member for member, _ in servers_of(members)] == [original]
     named = {member.name: member for member in members}
@@ -70,104 +65,88 @@ def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
     assert reconcile.original_of(copy, named.get, state.store) is None
 
 
-def test_what_an_agent_says_of_its_node_meanwhile_is_kept() -> None:
+async def test_what_an_agent_says_of_its_node_meanwhile_is_kept() -> None:
     """It may register itself after the leader has looked, and before the leader's write is applied."""
     state, member = _State(), _server("s1")
-
-    async def run() -> None:
-        by_the_leader = reconcile.alive(member, state.store, "dc1")
-        assert by_the_leader is not None
-        by_itself = c.RegisterRequest(
-            node="s1", id=by_the_leader.id, address=by_the_leader.address, node_meta={"a": "b"},
-            tagged_addresses={"wan": "192.0.2.1"},
-        )  # fmt: skip
-        await state.apply(MessageType.REGISTER, by_itself)
-        await state.apply(MessageType.REGISTER, by_the_leader)
-        node = state.store.catalog.node("s1").value
-        assert node is not None
-        assert (node.tagged_addresses, node.meta) == ({"wan": "192.0.2.1"}, {"a": "b"})
-        assert reconcile.alive(member, state.store, "dc1") is None
-
-    asyncio.run(run())
+    by_the_leader = reconcile.alive(member, state.store, "dc1")
+    assert by_the_leader is not None
+    by_itself = c.RegisterRequest(
+        node="s1", id=by_the_leader.id, address=by_the_leader.address, node_meta={"a": "b"},
+        tagged_addresses={"wan": "192.0.2.1"},
+    )  # fmt: skip
+    await state.apply(MessageType.REGISTER, by_itself)
+    await state.apply(MessageType.REGISTER, by_the_leader)
+    node = state.store.catalog.node("s1").value
+    assert node is not None
+    assert (node.tagged_addresses, node.meta) == ({"wan": "192.0.2.1"}, {"a": "b"})
+    assert reconcile.alive(member, state.store, "dc1") is None
 
 
-def test_what_members_need_written() -> None:
+async def test_what_members_need_written() -> None:
     state, member = _State(), _server("s1")
-
-    async def run() -> None:
-        store = state.store
-        assert reconcile.failed(member, store, "dc1") is None  # never heard of
-        assert reconcile.gone("s1", store, "dc1") is None
-        first = reconcile.alive(member, store, "dc1")
-        assert first is not None
-        assert first.service is not None
-        assert first.service.id == "consul"
-        await state.apply(MessageType.REGISTER, first)
-        assert reconcile.alive(member, store, "dc1") is None
-        moved = _server("s1", port="1234")
-        changed = reconcile.alive(moved, store, "dc1")
-        assert changed is not None
-        newer = reconcile.alive(_server("s1", build="1.9.0:x"), store, "dc1")
-        assert newer is not None
-        # What the agent said of its node is kept.
-        tagged = c.RegisterRequest(
-            node="s1", id=first.id, address="127.0.0.1", node_meta={"a": "b"},
-            tagged_addresses={"wan": "192.0.2.1"},
-        )  # fmt: skip
-        await state.apply(MessageType.REGISTER, tagged)
-        failed = reconcile.failed(member, store, "dc1")
-        assert failed is not None
-        assert failed.skip_node_update
-        await state.apply(MessageType.REGISTER, failed)
-        assert reconcile.failed(member, store, "dc1") is None
-        back = reconcile.alive(member, store, "dc1")
-        assert back is not None
-        assert (back.node_meta, back.tagged_addresses) == ({"a": "b"}, {"wan": "192.0.2.1"})
-        assert reconcile.reaped_nodes(store, lambda _name: True) == []
-        assert reconcile.reaped_nodes(store, lambda _name: False) == ["s1"]
-        gone = reconcile.gone("s1", store, "dc1")
-        assert gone is not None
-        await state.apply(MessageType.DEREGISTER, gone)
-        client = _member("c1", client_tags(CONFIG.identity))
-        plain = reconcile.alive(client, store, "dc1")
-        assert plain is not None
-        assert plain.service is None
-
-    asyncio.run(run())
+    store = state.store
+    assert reconcile.failed(member, store, "dc1") is None  # never heard of
+    assert reconcile.gone("s1", store, "dc1") is None
+    first = reconcile.alive(member, store, "dc1")
+    assert first is not None
+    assert first.service is not None
+    assert first.service.id == "consul"
+    await state.apply(MessageType.REGISTER, first)
+    assert reconcile.alive(member, store, "dc1") is None
+    moved = _server("s1", port="1234")
+    changed = reconcile.alive(moved, store, "dc1")
+    assert changed is not None
+    newer = reconcile.alive(_server("s1", build="1.9.0:x"), store, "dc1")
+    assert newer is not None
+    # What the agent said of its node is kept.
+    tagged = c.RegisterRequest(
+        node="s1", id=first.id, address="127.0.0.1", node_meta={"a": "b"},
+        tagged_addresses={"wan": "192.0.2.1"},
+    )  # fmt: skip
+    await state.apply(MessageType.REGISTER, tagged)
+    failed = reconcile.failed(member, store, "dc1")
+    assert failed is not None
+    assert failed.skip_node_update
+    await state.apply(MessageType.REGISTER, failed)
+    assert reconcile.failed(member, store, "dc1") is None
+    back = reconcile.alive(member, store, "dc1")
+    assert back is not None
+    assert (back.node_meta, back.tagged_addresses) == ({"a": "b"}, {"wan": "192.0.2.1"})
+    assert reconcile.reaped_nodes(store, lambda _name: True) == []
+    assert reconcile.reaped_nodes(store, lambda _name: False) == ["s1"]
+    gone = reconcile.gone("s1", store, "dc1")
+    assert gone is not None
+    await state.apply(MessageType.DEREGISTER, gone)
+    client = _member("c1", client_tags(CONFIG.identity))
+    plain = reconcile.alive(client, store, "dc1")
+    assert plain is not None
+    assert plain.service is None
 
 
-def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_it() -> None:
+async def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_it() -> None:
     """The catalog reserves a name for the ID whose serf check is passing."""
     state = _State()
     old = _member("c1", client_tags(CONFIG.identity))
     new = _member("c1", {**old.tags, "id": OTHER_ID})
-
-    async def run() -> None:
-        for member in (old, new):
-            for decide in (reconcile.succeeded, reconcile.alive):
-                if (request := decide(member, state.store, "dc1")) is not None:
-                    assert await state.apply(MessageType.REGISTER, request) is None
-            assert reconcile.alive(member, state.store, "dc1") is None
-        node = state.store.catalog.node("c1").value
-        assert node is not None
-        assert node.id == OTHER_ID
-
-    asyncio.run(run())
+    for member in (old, new):
+        for decide in (reconcile.succeeded, reconcile.alive):
+            if (request := decide(member, state.store, "dc1")) is not None:
+                assert await state.apply(MessageType.REGISTER, request) is None
+        assert reconcile.alive(member, state.store, "dc1") is None
+    node = state.store.catalog.node("c1").value
+    assert node is not None
+    assert node.id == OTHER_ID
 
 
-def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one() -> None:
+async def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one() -> None:
     state = _State()
     old, new = _server("old", id=ONE_ID), _server("new", id=ONE_ID)
     members = [new, old]
-
-    async def run() -> None:
-        for member in (old, new):  # as they joined
-            request = reconcile.alive(member, state.store, "dc1")
-            assert request is not None
-            assert await state.apply(MessageType.REGISTER, request) is None
-        assert reconcile.succeeded_names(members, state.store) == {"old"}
-
-    asyncio.run(run())
+    for member in (old, new):  # as they joined
+        request = reconcile.alive(member, state.store, "dc1")
+        assert request is not None
+        assert await state.apply(MessageType.REGISTER, request) is None
+    assert reconcile.succeeded_names(members, state.store) == {"old"}
 
 
 def test_what_became_of_a_name_in_other_letters_is_no_matter_of_the_live_node() -> None:

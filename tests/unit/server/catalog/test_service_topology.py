@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from proconsul.domain.catalog import types as c
 from proconsul.rpc.overviews import topology
 from tests.support.why_support import TwoDatacenters
 
 
-def test_a_transparent_proxy_calls_all_services_of_the_mesh_that_intentions_allow() -> None:
+async def test_a_transparent_proxy_calls_all_services_of_the_mesh_that_intentions_allow() -> None:
     """Consul #10016."""
 
-    def neighbours(name: str, side: str) -> dict[str, str]:
+    async def neighbours(name: str, side: str) -> dict[str, str]:
         options = {"datacenter": "dc1", "token": "secret"}
-        *_, edges = asyncio.run(topology(mesh.rpc, name, options, default_allows=True))
+        *_, edges = await topology(mesh.rpc, name, options, default_allows=True)
         return {edge.service: edge.source for edge in edges[side]}
 
     mesh = TwoDatacenters()
@@ -26,7 +24,7 @@ def test_a_transparent_proxy_calls_all_services_of_the_mesh_that_intentions_allo
         "p", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig("web", mode=c.TRANSPARENT)
     )
     mesh.dc1.intend("*", "vault", "deny")
-    assert neighbours("web", "Upstream") == {"db": "default-allow"}
-    assert neighbours("db", "Upstream") == neighbours("vault", "Downstream") == {}
+    assert await neighbours("web", "Upstream") == {"db": "default-allow"}
+    assert await neighbours("db", "Upstream") == await neighbours("vault", "Downstream") == {}
     mesh.dc1.intend("*", "db", "allow")
-    assert neighbours("db", "Downstream") == {"web": "wildcard-intention"}
+    assert await neighbours("db", "Downstream") == {"web": "wildcard-intention"}

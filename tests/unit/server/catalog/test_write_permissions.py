@@ -20,6 +20,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import Only, ServerInMemory, may, registration
 
 WEB = 'service "web" { policy = "write" }'
@@ -60,12 +61,12 @@ def key(verb: str, name: str) -> txn.TxnOp:
 
 def applied(server: ServerInMemory, permissions: Authorizer, *ops: txn.TxnOp) -> Any:
     handler = server.table[methods.TXN_APPLY].handler
-    return asyncio.run(handler(txn.TxnRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
+    return run_blocking(handler(txn.TxnRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
 
 
 def read(server: ServerInMemory, permissions: Authorizer, *ops: txn.TxnOp) -> Any:
     handler = server.table[methods.TXN_READ].handler
-    return asyncio.run(handler(txn.TxnReadRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
+    return run_blocking(handler(txn.TxnReadRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
 
 
 def _of_service(name: str) -> o.ServiceSpecificRequest:
@@ -274,27 +275,21 @@ def test_what_is_hidden_has_the_index_of_what_does_not_exist(
         assert server.call(method, hidden, permissions) == server.call(method, missing, permissions)
 
 
-def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
+async def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
     permissions = may('key_prefix "a/open/" { policy = "read" }')
     for key in ("a/open/1", "a/secret/1"):
         _kv(server, key)
-
-    async def main() -> None:
-        endpoint = server.table[methods.KVS_LIST]
-        call = Call(permissions, None)
-        first = await endpoint.handler(kv.KeyRequest(key="a/"), call)
-        request = kv.KeyRequest(
-            key="a/", min_query_index=first.index, max_query_time_ns=30_000_000_000
-        )
-        waiting = asyncio.ensure_future(endpoint.handler(request, call))
-        for key, ends in (("a/secret/2", False), ("a/open/2", True)):
-            entry = kv.DirEntry(key=key)
-            await server.apply(MessageType.KVS, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
-            for _ in range(50):
-                await asyncio.sleep(0)
-            assert waiting.done() is ends
-
-    asyncio.run(main())
+    endpoint = server.table[methods.KVS_LIST]
+    call = Call(permissions, None)
+    first = await endpoint.handler(kv.KeyRequest(key="a/"), call)
+    request = kv.KeyRequest(key="a/", min_query_index=first.index, max_query_time_ns=30_000_000_000)
+    waiting = asyncio.ensure_future(endpoint.handler(request, call))
+    for key, ends in (("a/secret/2", False), ("a/open/2", True)):
+        entry = kv.DirEntry(key=key)
+        await server.apply(MessageType.KVS, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
+        for _ in range(50):
+            await asyncio.sleep(0)
+        assert waiting.done() is ends
 
 
 def test_the_checks_of_a_registration_do_not_repeat_the_same_request(

@@ -8,21 +8,18 @@ from proconsul.server.context import LARGE_WRITE_BYTES, LARGE_WRITES_MAX
 from tests.support.endpoint_support import ServerInMemory
 
 
-def test_only_a_few_large_writes_are_in_flight() -> None:
-    async def scenario() -> None:
-        begun, committed = list[int](), asyncio.Event()
+async def test_only_a_few_large_writes_are_in_flight() -> None:
+    begun, committed = list[int](), asyncio.Event()
 
-        async def write(size: int) -> int:
-            async with server.write_slot(size):
-                begun.append(size)
-                await committed.wait()
-            return size
+    async def write(size: int) -> int:
+        async with server.write_slot(size):
+            begun.append(size)
+            await committed.wait()
+        return size
 
-        server, sizes = ServerInMemory(), [LARGE_WRITE_BYTES + 1] * 5 + [10]
-        writes = [asyncio.ensure_future(write(size)) for size in sizes]
-        await asyncio.sleep(0)
-        assert begun == [LARGE_WRITE_BYTES + 1] * LARGE_WRITES_MAX + [10]
-        committed.set()
-        assert await asyncio.gather(*writes) == sizes
-
-    asyncio.run(scenario())
+    server, sizes = ServerInMemory(), [LARGE_WRITE_BYTES + 1] * 5 + [10]
+    writes = [asyncio.ensure_future(write(size)) for size in sizes]
+    await asyncio.sleep(0)
+    assert begun == [LARGE_WRITE_BYTES + 1] * LARGE_WRITES_MAX + [10]
+    committed.set()
+    assert await asyncio.gather(*writes) == sizes

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import msgspec
@@ -19,6 +18,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
 from proconsul.testing.trees import in_words_of_1_8
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
@@ -26,7 +26,7 @@ def apply(server: ServerInMemory, *parts: txn.TxnOp, may: Authorizer | None = No
     table = server.table
     handler = table[methods.TXN_APPLY].handler
     request = txn.TxnRequest(datacenter="dc1", ops=list(parts))
-    return asyncio.run(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
+    return run_blocking(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
 
 
 def node_op(name: str, verb: str = "set", **fields: Any) -> txn.TxnOp:
@@ -99,18 +99,18 @@ def test_nobody_changes_intentions_by_a_transaction(body: Any) -> None:
     assert [one.what for one in answer.errors] == ["intentions cannot be changed in a transaction"]
 
 
-def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_their_locks() -> None:
+async def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_their_locks() -> None:
     server = ServerInMemory()
     node = c.RegisterRequest(
         node="n",
         address="10.0.0.1",
         check=c.HealthCheck(node="n", check_id="serfHealth", status="passing"),
     )
-    asyncio.run(server.apply(MessageType.REGISTER, node))
+    await server.apply(MessageType.REGISTER, node)
     request = s.SessionRequest(op="create", session=s.Session(id="5e55", node="n"))
-    asyncio.run(server.apply(MessageType.SESSION, request))
+    await server.apply(MessageType.SESSION, request)
     lock = kv.KVSRequest(op="lock", dir_ent=kv.DirEntry(key="k", session="5e55"))
-    assert asyncio.run(server.apply(MessageType.KVS, lock)) is True
+    assert await server.apply(MessageType.KVS, lock) is True
     end = txn.TxnOp(session=txn.TxnSessionOp("delete", s.Session(id="5e55")))
     refused = apply(server, end, may=only_ok())
     assert [one.what for one in refused.errors] == [
@@ -128,20 +128,20 @@ def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_their_loc
     assert server.store.kv.get("other").value is None
 
 
-def test_what_reads_alone_does_not_write() -> None:
+async def test_what_reads_alone_does_not_write() -> None:
     server = ServerInMemory()
     handler = server.table[methods.TXN_READ].handler
     parts = [
         txn.TxnOp(kv=txn.TxnKVOp("check-not-exists", kv.DirEntry(key="k"))),
         txn.TxnOp(kv=txn.TxnKVOp("set", kv.DirEntry(key="k"))),
     ]
-    answer = asyncio.run(handler(txn.TxnReadRequest(ops=parts), Call(AllowAll(), None)))  # type: ignore[arg-type]
+    answer = await handler(txn.TxnReadRequest(ops=parts), Call(AllowAll(), None))  # type: ignore[arg-type]
     assert [(one.op_index, one.what) for one in answer.errors] == [
         (1, "cannot write in a read-only transaction")
     ]
 
 
-def test_a_value_that_is_no_bytes_never_gets_into_the_log() -> None:
+async def test_a_value_that_is_no_bytes_never_gets_into_the_log() -> None:
     server = ServerInMemory()
     entry = kv.DirEntry(key="k", raw_value=Raw(b"\x05"))
     answer = apply(server, txn.TxnOp(kv=txn.TxnKVOp("set", entry)))
@@ -149,4 +149,4 @@ def test_a_value_that_is_no_bytes_never_gets_into_the_log() -> None:
     handler = server.table[methods.KVS_APPLY].handler
     request = kv.KVSRequest(op="set", dir_ent=entry)
     with pytest.raises(RequestError, match="the value must be bytes"):
-        asyncio.run(handler(request, Call(AllowAll(), None)))  # type: ignore[arg-type]
+        await handler(request, Call(AllowAll(), None))  # type: ignore[arg-type]

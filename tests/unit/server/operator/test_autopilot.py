@@ -25,7 +25,6 @@ from proconsul.server.operator import admission, autopilot
 from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.tags import server_tags
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.server_support import running, server_config
@@ -100,13 +99,13 @@ def _pilot(cluster: _Cluster) -> Autopilot:
     return Autopilot(cluster, cluster.raft, cluster.views, cluster, cluster.pool)  # type: ignore[arg-type]
 
 
-def test_health_as_servers_tell_it() -> None:
+async def test_health_as_servers_tell_it() -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     cluster = _Cluster(members, [_peer(m) for m in members])
     cluster.answer("s2")
     cluster.answer("s3", contact="never")
     pilot = _pilot(cluster)
-    asyncio.run(pilot.look(cluster.settings))
+    await pilot.look(cluster.settings)
     rows = pilot.health.servers or []
     assert [(r.name, r.healthy, r.leader, r.last_contact_ns) for r in rows] == [
         ("s1", True, True, 0),
@@ -118,7 +117,7 @@ def test_health_as_servers_tell_it() -> None:
     assert all(r.voter and r.serf_status == 1 and r.version == "1.8.7" for r in rows)
 
 
-def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
+async def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
     members = [_member(f"s{i}") for i in range(1, 6)]
     cluster, asked = _Cluster(members, [_peer(m) for m in members[:2]]), list[str]()
 
@@ -127,21 +126,21 @@ def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
         return encode(RaftStats("10ms", 7, 1000))
 
     cluster.pool.rpc = rpc
-    asyncio.run(_pilot(cluster).look(cluster.settings))
+    await _pilot(cluster).look(cluster.settings)
     assert asked == ["s2"]
 
 
-def test_a_server_that_gossip_lost_is_unhealthy_and_nameless() -> None:
+async def test_a_server_that_gossip_lost_is_unhealthy_and_nameless() -> None:
     members = [_member(f"s{i}") for i in (1, 2, 3)]
     cluster = _Cluster(members[:2], [_peer(m) for m in members])
     cluster.answer("s2")
     pilot = _pilot(cluster)
-    asyncio.run(pilot.look(cluster.settings))
+    await pilot.look(cluster.settings)
     lost = (pilot.health.servers or [])[2]
     assert (lost.name, lost.serf_status, lost.healthy) == ("", 0, False)
 
 
-def test_a_fourth_voter_waits_for_its_log_and_for_stability() -> None:
+async def test_a_fourth_voter_waits_for_its_log_and_for_stability() -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     peers = [*map(_peer, members[:3]), _peer(members[3], Suffrage.NONVOTER)]
     cluster = _Cluster(members, peers)
@@ -152,37 +151,30 @@ def test_a_fourth_voter_waits_for_its_log_and_for_stability() -> None:
         await pilot.look(cluster.settings)
         return await pilot.promote(cluster.settings)
 
-    async def run() -> None:
-        cluster.answer("s2", "s3")
-        cluster.answer("s4", behind=251)
-        assert not await round_at(100)
-        assert not await round_at(120)  # however long: its log is not there yet
-        cluster.answer("s4", behind=250)
-        assert not await round_at(121)
-        assert not await round_at(130)
-        assert await round_at(131)
-        assert cluster.done == [("promote", members[3].tags["id"])]
-
-    asyncio.run(run())
+    cluster.answer("s2", "s3")
+    cluster.answer("s4", behind=251)
+    assert not await round_at(100)
+    assert not await round_at(120)  # however long: its log is not there yet
+    cluster.answer("s4", behind=250)
+    assert not await round_at(121)
+    assert not await round_at(130)
+    assert await round_at(131)
+    assert cluster.done == [("promote", members[3].tags["id"])]
 
 
-def test_the_second_voter_waits_for_its_log_alone() -> None:
+async def test_the_second_voter_waits_for_its_log_alone() -> None:
     members = [_member("s1"), _member("s2"), _member("s3", nonvoter="1")]
     suffrages = (Suffrage.VOTER, Suffrage.NONVOTER, Suffrage.NONVOTER)
     cluster = _Cluster(members, [_peer(m, s) for m, s in zip(members, suffrages, strict=True)])
     pilot = _pilot(cluster)
-
-    async def run() -> None:
-        for behind, expected in ((500, []), (0, [("promote", members[1].tags["id"])])):
-            cluster.answer("s2", "s3", behind=behind)
-            await pilot.look(cluster.settings)
-            await pilot.promote(cluster.settings)
-            assert cluster.done == expected
-
-    asyncio.run(run())
+    for behind, expected in ((500, []), (0, [("promote", members[1].tags["id"])])):
+        cluster.answer("s2", "s3", behind=behind)
+        await pilot.look(cluster.settings)
+        await pilot.promote(cluster.settings)
+        assert cluster.done == expected
 
 
-def test_a_server_that_left_during_another_promotion_is_not_brought_back() -> None:
+async def test_a_server_that_left_during_another_promotion_is_not_brought_back() -> None:
     members = [_member(f"s{i}") for i in range(1, 4)]
     peers = [_peer(members[0]), *(_peer(m, Suffrage.NONVOTER) for m in members[1:])]
     cluster = _Cluster(members, peers)
@@ -196,126 +188,110 @@ def test_a_server_that_left_during_another_promotion_is_not_brought_back() -> No
 
     cluster.raft.add_voter = add_voter
     pilot = _pilot(cluster)
-
-    async def run() -> None:
-        await pilot.look(cluster.settings)
-        assert await pilot.promote(cluster.settings)
-
-    asyncio.run(run())
+    await pilot.look(cluster.settings)
+    assert await pilot.promote(cluster.settings)
     assert promoted == [(members[1].tags["id"], 1)]
 
 
 @pytest.mark.parametrize(("voters", "forced"), [(4, ["s4"]), (3, [])])
-def test_dead_servers_go_only_while_three_remain(voters: int, forced: list[str]) -> None:
+async def test_dead_servers_go_only_while_three_remain(voters: int, forced: list[str]) -> None:
     members = [_member(f"s{i}") for i in range(1, voters)]
     members.append(_member(f"s{voters}", MemberStatus.FAILED))
     cluster = _Cluster(members, [_peer(m) for m in members])
-    asyncio.run(_pilot(cluster).prune(cluster.settings))
+    await _pilot(cluster).prune(cluster.settings)
     assert cluster.done == [("force_leave", name) for name in forced]
     cluster.done.clear()
-    asyncio.run(_pilot(cluster).prune(replace(cluster.settings, cleanup_dead_servers=False)))
+    await _pilot(cluster).prune(replace(cluster.settings, cleanup_dead_servers=False))
     assert cluster.done == []
 
 
-def test_a_server_under_a_new_name_is_evaluated_by_that_one() -> None:
+async def test_a_server_under_a_new_name_is_evaluated_by_that_one() -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     old = replace(members[3], name="old", status=MemberStatus.FAILED)
     cluster = _Cluster([*members, old], [_peer(m) for m in members])
     cluster.answer("s2", "s3", "s4")
-
-    async def run() -> None:
-        pilot = _pilot(cluster)
-        await pilot.look(cluster.settings)
-        assert pilot.health.healthy
-        await pilot.prune(cluster.settings)
-        assert cluster.done == []
-
-    asyncio.run(run())
+    pilot = _pilot(cluster)
+    await pilot.look(cluster.settings)
+    assert pilot.health.healthy
+    await pilot.prune(cluster.settings)
+    assert cluster.done == []
 
 
-def test_a_failed_nonvoter_goes_immediately() -> None:
+async def test_a_failed_nonvoter_goes_immediately() -> None:
     members = [_member("s1"), _member("s2", MemberStatus.FAILED)]
     cluster = _Cluster(members, [_peer(members[0]), _peer(members[1], Suffrage.NONVOTER)])
-    asyncio.run(_pilot(cluster).prune(cluster.settings))
+    await _pilot(cluster).prune(cluster.settings)
     assert cluster.done == [("force_leave", "s2")]
 
 
-def test_who_gossip_never_knew_goes_after_a_whole_round(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_who_gossip_never_knew_goes_after_a_whole_round(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     cluster = _Cluster(members[:3], [_peer(m) for m in members])
     monkeypatch.setattr(autopilot, "ROUND_S", 0.05)
-
-    async def run() -> None:
-        pilot = _pilot(cluster)
-        await pilot.prune(cluster.settings)
-        assert cluster.done == []  # they may all have started just now
-        await asyncio.sleep(0.06)
-        await pilot.prune(cluster.settings)
-        assert cluster.done == [("remove", members[3].tags["id"])]
-
-    virtual_time.run(run())
+    pilot = _pilot(cluster)
+    await pilot.prune(cluster.settings)
+    assert cluster.done == []  # they may all have started just now
+    await asyncio.sleep(0.06)
+    await pilot.prune(cluster.settings)
+    assert cluster.done == [("remove", members[3].tags["id"])]
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("error", [NotLeader(None), TimeoutError()])
-def test_errors_do_not_end_it(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_errors_do_not_end_it(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.02)
     members = [_member(f"s{i}") for i in (1, 2)]
     cluster = _Cluster(members, [_peer(members[0]), _peer(members[1], Suffrage.NONVOTER)])
     cluster.answer("s2")
     cluster.error = error
-
-    async def run() -> None:
-        running = asyncio.get_running_loop().create_task(_pilot(cluster).run())
-        async with asyncio.timeout(10):
-            await asyncio.sleep(0.05)
-            assert not running.done()
-            cluster.error = None
-            while not cluster.done:  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
-        running.cancel()
-        await asyncio.wait([running])
-        assert cluster.done[0] == ("promote", members[1].tags["id"])
-
-    virtual_time.run(run())
+    running = asyncio.get_running_loop().create_task(_pilot(cluster).run())
+    async with asyncio.timeout(10):
+        await asyncio.sleep(0.05)
+        assert not running.done()
+        cluster.error = None
+        while not cluster.done:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+    running.cancel()
+    await asyncio.wait([running])
+    assert cluster.done[0] == ("promote", members[1].tags["id"])
 
 
-def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
+async def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`raft_multiplier` scales the heartbeat timeout, but not the threshold of the last contact."""
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
     settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=SECOND)
+    servers = [
+        ProconsulServer(
+            server_config(
+                name,
+                tmp_path / name,
+                bootstrap=name == "s1",
+                raft=RaftConfig.scaled(),
+                autopilot=settings,
+            ),
+            Metrics(),
+        )
+        for name in ("s1", "s2", "s3", "s4")
+    ]
+    leader, *followers = servers
 
-    async def run() -> None:
-        servers = [
-            ProconsulServer(
-                server_config(
-                    name,
-                    tmp_path / name,
-                    bootstrap=name == "s1",
-                    raft=RaftConfig.scaled(),
-                    autopilot=settings,
-                ),
-                Metrics(),
-            )
-            for name in ("s1", "s2", "s3", "s4")
-        ]
-        leader, *followers = servers
+    def voters() -> int:
+        peers = leader.raft.configuration()[0].servers
+        return sum(peer.suffrage is Suffrage.VOTER for peer in peers)
 
-        def voters() -> int:
-            peers = leader.raft.configuration()[0].servers
-            return sum(peer.suffrage is Suffrage.VOTER for peer in peers)
-
-        async with asyncio.timeout(90), running(*servers):
-            await until(lambda: voters() == 4)
-            # Heartbeats that were scaled would come at most twice a second, and never give such a series.
-            timely = 0
-            while timely < 50:
-                await asyncio.sleep(0.02)
-                contact_s = max(follower.raft.last_contact_s or 0.0 for follower in followers)
-                timely = timely + 1 if contact_s <= 0.2 else 0
-
-    asyncio.run(run())
+    async with asyncio.timeout(90), running(*servers):
+        await until(lambda: voters() == 4)
+        # Heartbeats that were scaled would come at most twice a second, and never give such a series.
+        timely = 0
+        while timely < 50:
+            await asyncio.sleep(0.02)
+            contact_s = max(follower.raft.last_contact_s or 0.0 for follower in followers)
+            timely = timely + 1 if contact_s <= 0.2 else 0
 
 
 def _consul(name: str, version: str) -> Member:
@@ -329,27 +305,29 @@ def _consul(name: str, version: str) -> Member:
     ("version", "votes"),
     [("1.8.7", True), ("1.10.12", True), ("1.16.4", True), ("1.16.4+ent", False), ("2.0.0", False)],
 )
-def test_a_server_whose_log_we_cannot_apply_is_not_promoted(version: str, votes: bool) -> None:
+async def test_a_server_whose_log_we_cannot_apply_is_not_promoted(
+    version: str, votes: bool
+) -> None:
     ours, theirs = _member("s1"), _consul("s2", version)
     cluster = _Cluster([ours, theirs], [_peer(ours), _peer(theirs, Suffrage.NONVOTER)])
     cluster.answer("s2")
     pilot = _pilot(cluster)
-    asyncio.run(pilot.look(cluster.settings))
-    assert asyncio.run(pilot.promote(cluster.settings)) is votes
+    await pilot.look(cluster.settings)
+    assert await pilot.promote(cluster.settings) is votes
 
 
-def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> None:
+async def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> None:
     members = [_member("s1"), _member("s2"), _consul("s3", "2.0.0")]
     cluster = _Cluster(members, list(map(_peer, members)))
     pilot = _pilot(cluster)
     for healthy, done in (("s3", []), ("s2", [("demote", members[2].tags["id"])])):
         cluster.answer(healthy)
-        asyncio.run(pilot.look(cluster.settings))
-        asyncio.run(pilot.demote())
+        await pilot.look(cluster.settings)
+        await pilot.demote()
         assert cluster.done == done
 
 
-def test_a_cluster_begins_without_the_vote_of_a_later_consul(
+async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -362,24 +340,20 @@ def test_a_cluster_begins_without_the_vote_of_a_later_consul(
 
     monkeypatch.setattr(gossip, "server_tags", tags)
     monkeypatch.setattr(gossip, "log", log := Mock())
-
-    async def run() -> None:
-        first, second = (
-            ProconsulServer(server_config(name, tmp_path / name, bootstrap_expect=2), Metrics())
-            for name in ("s1", "s2")
-        )
-        later = ProconsulServer(server_config("later", tmp_path / "later"), Metrics())
-        async with running(first, later, second):
-            await until(lambda: len(first.raft.configuration()[0].servers) == 3)
-            peer = first.raft.configuration()[0].servers[-1]
-            assert (peer.id, peer.suffrage) == (later.config.identity.node_id, Suffrage.NONVOTER)
-            assert not first._may_elect(peer.address)
-
-    asyncio.run(run())
+    first, second = (
+        ProconsulServer(server_config(name, tmp_path / name, bootstrap_expect=2), Metrics())
+        for name in ("s1", "s2")
+    )
+    later = ProconsulServer(server_config("later", tmp_path / "later"), Metrics())
+    async with running(first, later, second):
+        await until(lambda: len(first.raft.configuration()[0].servers) == 3)
+        peer = first.raft.configuration()[0].servers[-1]
+        assert (peer.id, peer.suffrage) == (later.config.identity.node_id, Suffrage.NONVOTER)
+        assert not first._may_elect(peer.address)
     assert "later runs Consul 2.0.0 and gets no vote" in log.error.call_args.args[1]
 
 
-def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
+async def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
@@ -392,31 +366,25 @@ def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
     monkeypatch.setattr(gossip, "server_tags", tags)
     monkeypatch.setattr(admission, "CHECK_S", 0.1)
     failures: list[Exception] = []
-
-    async def run() -> None:
-        leader = ProconsulServer(server_config("s1", tmp_path / "s1", bootstrap=True), Metrics())
-        ours = ProconsulServer(
-            server_config("s2", tmp_path / "s2"), Metrics(), None, failures.append
-        )
-        async with running(leader, ours):
-            await until(lambda: failures and len(leader.raft.configuration()[0].servers) == 1)
-            assert leader.is_leader
-
-    asyncio.run(run())
+    leader = ProconsulServer(server_config("s1", tmp_path / "s1", bootstrap=True), Metrics())
+    ours = ProconsulServer(server_config("s2", tmp_path / "s2"), Metrics(), None, failures.append)
+    async with running(leader, ours):
+        await until(lambda: failures and len(leader.raft.configuration()[0].servers) == 1)
+        assert leader.is_leader
     assert "refusing to join the quorum: the leader s1 runs Consul Enterprise" in str(failures[0])
 
 
-def test_a_follower_reports_the_health_by_the_leaders_log() -> None:
+async def test_a_follower_reports_the_health_by_the_leaders_log() -> None:
     """Consul #12617."""
     members = [_member(f"s{i}") for i in (2, 1, 3)]
     cluster = _Cluster(members, [_peer(m) for m in members])
     cluster.is_leader = False
 
-    def healthy() -> list[str]:
-        rows = asyncio.run(_pilot(cluster).current_health()).servers or ()
+    async def healthy() -> list[str]:
+        rows = (await _pilot(cluster).current_health()).servers or ()
         return [row.name for row in rows if row.healthy]
 
     cluster.answer("s3", behind=-500)
-    assert healthy() == []
+    assert await healthy() == []
     cluster.answer("s2", behind=-500)
-    assert healthy() == ["s2", "s3"]
+    assert await healthy() == ["s2", "s3"]

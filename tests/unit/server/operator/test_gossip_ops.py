@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,6 +17,7 @@ from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.reads import RequestError
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
@@ -55,7 +55,7 @@ class Gossip(GossipOps):
 
 def call(gossip: Gossip, method: Method, request: Any, may: Authorizer | None = None) -> Any:
     handler = EndpointTable(gossip.endpoints())[method].handler
-    return asyncio.run(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
+    return run_blocking(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
 
 
 def keyring(gossip: Gossip, may: Authorizer | None = None, **fields: Any) -> list[tuple[str, bool]]:

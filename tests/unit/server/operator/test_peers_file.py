@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -160,39 +159,33 @@ def test_a_server_that_never_had_a_cluster_refuses(tmp_path: Path) -> None:
             peers_file.obey(tmp_path, store, snapshots)
 
 
-def test_a_survivor_of_three_goes_on_alone(tmp_path: Path) -> None:
-    async def run() -> None:
-        configs = [
-            server_config(name, tmp_path / name, bootstrap_expect=3) for name in ("s1", "s2", "s3")
-        ]
-        servers = [Server(config, Metrics()) for config in configs]
-        async with running(*servers):
-            await until(lambda: any(s.ready_for_consistent_reads for s in servers))
-            leader = next(s for s in servers if s.is_leader)
-            request = KVSRequest(op=KV_SET, dir_ent=DirEntry.of("k", b"v"))
-            await leader.context.apply(MessageType.KVS, request)
-            index = leader.raft.last_index
-            await until(lambda: all(s.raft.last_index >= index for s in servers))
-        survivor = configs[1]
-        address = f"127.0.0.1:{survivor.rpc_advertise[1]}"
-        order(tmp_path / "s2" / "raft", [{"id": survivor.identity.node_id, "address": address}])
-        alone = Server(survivor, Metrics())
-        async with running(alone):
-            await until(lambda: alone.ready_for_consistent_reads)
-            assert alone.store.kv.get("k").value is not None
-            await alone.context.apply(MessageType.KVS, request)
-            peers = alone.views.peers().servers or []
-            assert [(p.id, p.leader) for p in peers] == [(survivor.identity.node_id, True)]
-
-    asyncio.run(run())
+async def test_a_survivor_of_three_goes_on_alone(tmp_path: Path) -> None:
+    configs = [
+        server_config(name, tmp_path / name, bootstrap_expect=3) for name in ("s1", "s2", "s3")
+    ]
+    servers = [Server(config, Metrics()) for config in configs]
+    async with running(*servers):
+        await until(lambda: any(s.ready_for_consistent_reads for s in servers))
+        leader = next(s for s in servers if s.is_leader)
+        request = KVSRequest(op=KV_SET, dir_ent=DirEntry.of("k", b"v"))
+        await leader.context.apply(MessageType.KVS, request)
+        index = leader.raft.last_index
+        await until(lambda: all(s.raft.last_index >= index for s in servers))
+    survivor = configs[1]
+    address = f"127.0.0.1:{survivor.rpc_advertise[1]}"
+    order(tmp_path / "s2" / "raft", [{"id": survivor.identity.node_id, "address": address}])
+    alone = Server(survivor, Metrics())
+    async with running(alone):
+        await until(lambda: alone.ready_for_consistent_reads)
+        assert alone.store.kv.get("k").value is not None
+        await alone.context.apply(MessageType.KVS, request)
+        peers = alone.views.peers().servers or []
+        assert [(p.id, p.leader) for p in peers] == [(survivor.identity.node_id, True)]
 
 
-def test_a_wrong_file_keeps_a_server_from_starting(tmp_path: Path) -> None:
-    async def run() -> None:
-        server = Server(server_config("s1", tmp_path), Metrics())
-        order(tmp_path / "raft", "x")
-        with pytest.raises(ConfigError, match=r"peers\.json"):
-            await server.start()
-        await server.aclose()
-
-    asyncio.run(run())
+async def test_a_wrong_file_keeps_a_server_from_starting(tmp_path: Path) -> None:
+    server = Server(server_config("s1", tmp_path), Metrics())
+    order(tmp_path / "raft", "x")
+    with pytest.raises(ConfigError, match=r"peers\.json"):
+        await server.start()
+    await server.aclose()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -79,62 +78,54 @@ def _rules(server: _Server) -> RaftMembers:
     return RaftMembers(server.config, server.raft, server.lan)  # type: ignore[arg-type]
 
 
-def test_servers_join_once_and_move() -> None:
+async def test_servers_join_once_and_move() -> None:
     one, two, three = _member("s1"), _member("s2"), _member("s3")
     moved = _member("s2", port="9999")
     server = _Server([one, two, three], [_peer(one), _peer(two)])
-
-    async def run() -> None:
-        rules = _rules(server)
-        await rules.joined(_meta(one))
-        await rules.joined(_meta(two))
-        assert server.done == []
-        await rules.joined(_meta(three))
-        await rules.joined(_meta(moved))
-        assert server.done == [("add", three.tags["id"]), ("add", two.tags["id"])]
-
-    asyncio.run(run())
+    rules = _rules(server)
+    await rules.joined(_meta(one))
+    await rules.joined(_meta(two))
+    assert server.done == []
+    await rules.joined(_meta(three))
+    await rules.joined(_meta(moved))
+    assert server.done == [("add", three.tags["id"]), ("add", two.tags["id"])]
 
 
-def test_two_in_bootstrap_mode_do_not_mix() -> None:
+async def test_two_in_bootstrap_mode_do_not_mix() -> None:
     one, two = _member("s1", bootstrap="1"), _member("s2", bootstrap="1")
     server = _Server([one, two], [_peer(one)])
-    asyncio.run(_rules(server).joined(_meta(two)))
+    await _rules(server).joined(_meta(two))
     assert server.done == []
 
 
-def test_who_left_or_was_forgotten_is_removed_but_never_oneself() -> None:
+async def test_who_left_or_was_forgotten_is_removed_but_never_oneself() -> None:
     one, two = _member("s1"), _member("s2")
     server = _Server([one], [_peer(one), _peer(two)])
-
-    async def run() -> None:
-        rules = _rules(server)
-        await rules.gone(_meta(two).id)
-        await rules.gone("stranger")
-        await rules.gone(one.tags["id"])
-        assert server.done == [("remove", two.tags["id"])]
-
-    asyncio.run(run())
+    rules = _rules(server)
+    await rules.gone(_meta(two).id)
+    await rules.gone("stranger")
+    await rules.gone(one.tags["id"])
+    assert server.done == [("remove", two.tags["id"])]
 
 
-def test_who_comes_to_the_address_of_another_takes_its_place() -> None:
+async def test_who_comes_to_the_address_of_another_takes_its_place() -> None:
     one, two = _member("s1"), _member("s2")
     three = _member("s3", port=two.tags["port"])
     server = _Server([one, three], [_peer(one), _peer(two)])
-    asyncio.run(_rules(server).joined(_meta(three)))
+    await _rules(server).joined(_meta(three))
     assert server.done == [("remove", two.tags["id"]), ("add", three.tags["id"])]
 
 
-def test_who_moved_away_keeps_its_vote_when_another_comes_to_its_address() -> None:
+async def test_who_moved_away_keeps_its_vote_when_another_comes_to_its_address() -> None:
     one, two, three = _member("s1"), _member("s2"), _member("s3")
     moved, successor = _member("s2", port="9999"), _member("s3", port=two.tags["port"])
     server = _Server([one, moved, successor], [_peer(one), _peer(two), _peer(three)])
-    asyncio.run(_rules(server).joined(_meta(successor)))
+    await _rules(server).joined(_meta(successor))
     assert server.done == [("add", two.tags["id"]), ("add", three.tags["id"])]
 
 
 @pytest.mark.parametrize("is_back", [True, False])
-def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool) -> None:
+async def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool) -> None:
     one, two, three = _member("s1"), _member("s2"), _member("s3")
     old_two, old_three = _peer(two), _peer(three)
     moved = _member("s3", port=two.tags["port"])
@@ -142,7 +133,7 @@ def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool) -> N
     if not is_back:
         other = structs.replace(two, status=MemberStatus.FAILED)
     server = _Server([one, other, moved], [_peer(one), old_two, old_three])
-    asyncio.run(_rules(server).joined(_meta(moved)))
+    await _rules(server).joined(_meta(moved))
     addresses = {peer.id: peer.address for peer in server.peers}
     assert len(addresses) == 3
     assert addresses[three.tags["id"]] == old_two.address
@@ -151,27 +142,29 @@ def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool) -> N
     assert {what for what, _ in server.done} == {"add"}
 
 
-def test_a_server_at_the_address_of_one_that_seems_alive_waits_until_gossip_knows() -> None:
+async def test_a_server_at_the_address_of_one_that_seems_alive_waits_until_gossip_knows() -> None:
     one, two, three = _member("s1"), _member("s2"), _member("s3")
     moved = _member("s3", port=two.tags["port"])
     server = _Server([one, two, moved], [_peer(one), _peer(two), _peer(three)])
-    asyncio.run(_rules(server).joined(_meta(moved)))
+    await _rules(server).joined(_meta(moved))
     assert server.done == []
 
 
-def test_a_leader_that_moved_corrects_its_own_address() -> None:
+async def test_a_leader_that_moved_corrects_its_own_address() -> None:
     one = _member("s1")
     server = _Server([one], [RaftPeer(Suffrage.VOTER, one.tags["id"], "10.0.0.9:8300")])
-    asyncio.run(_rules(server).joined(_meta(one)))
+    await _rules(server).joined(_meta(one))
     assert server.done == [("add", one.tags["id"])]
 
 
 @pytest.mark.parametrize("status", [MemberStatus.LEFT, MemberStatus.FAILED])
-def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(status: MemberStatus) -> None:
+async def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(
+    status: MemberStatus,
+) -> None:
     one, old = _member("s1"), _member("s2", status)
     new = structs.replace(old, name="renamed", status=MemberStatus.ALIVE)
     server = _Server([one, new, old], [_peer(one), _peer(new)])
-    asyncio.run(_rules(server).gone(_meta(old).id))
+    await _rules(server).gone(_meta(old).id)
     assert server.done == []
     assert [m.name for m, _ in servers_of([new, old, one])] == [
         "renamed",
@@ -179,12 +172,12 @@ def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(status: Member
     ]
 
 
-def test_raft_gets_no_more_servers_than_the_limit_but_known_ones_may_move() -> None:
+async def test_raft_gets_no_more_servers_than_the_limit_but_known_ones_may_move() -> None:
     members = [_member("s1", id=f"id-{n}", port=str(n + 1)) for n in range(SERVERS_MAX)]
     server = _Server(members, [_peer(member) for member in members])
     raft_members = RaftMembers(server.config, server.raft, server.lan)  # type: ignore[arg-type]
     for server_id in ("stranger", "id-7"):
         meta = server_of(_member("s2", id=server_id, port="9000"))
         assert meta is not None
-        asyncio.run(raft_members.joined(meta))
+        await raft_members.joined(meta)
     assert server.done == [("add", "id-7")]

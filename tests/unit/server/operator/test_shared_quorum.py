@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -45,31 +44,25 @@ def change(op: str, kind: str) -> ConfigEntryRequest:
     return ConfigEntryRequest(op, "dc1", to_delete(kind, "default", 0))
 
 
-def test_consul_in_the_place_of_our_voter_is_admitted_again_and_leads_while_services_are_exported(
+async def test_consul_in_the_place_of_our_voter_is_admitted_again_and_leads_while_services_are_exported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "CHECK_S", 0.1)
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
+    async with two_voters(tmp_path) as (leader, other):
+        mesh = from_map({"Kind": "mesh", "ValidateClusters": True})
+        await leader.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", mesh))
+        await become_consul(other)
+        await until(lambda: len(leader.raft.configuration()[0].servers) == 1)
+        await leader.call(methods.CONFIG_ENTRY_DELETE, ConfigEntryRequest("", "dc1", mesh))
+        await until(lambda: len(voters(leader.raft.configuration()[0])) == 2)
+        await until(lambda: other.store.restored_index)
 
-    async def run() -> None:
-        async with two_voters(tmp_path) as (leader, other):
-            mesh = from_map({"Kind": "mesh", "ValidateClusters": True})
-            await leader.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", mesh))
-            await become_consul(other)
-            await until(lambda: len(leader.raft.configuration()[0].servers) == 1)
-            await leader.call(methods.CONFIG_ENTRY_DELETE, ConfigEntryRequest("", "dc1", mesh))
-            await until(lambda: len(voters(leader.raft.configuration()[0])) == 2)
-            await until(lambda: other.store.restored_index)
+        for op in ("upsert", "delete"):  # Consul 1.16 would stop at either
+            with pytest.raises(ProconsulError, match="beside a server of"):
+                await commit_entry(leader.context, change(op, "file-system-certificate"))
+        with pytest.raises(ProconsulError, match="transfer-leader"):
+            await leader.call(methods.CONFIG_ENTRY_DELETE, change("", "tcp-route"))
 
-            for op in ("upsert", "delete"):  # Consul 1.16 would stop at either
-                with pytest.raises(ProconsulError, match="beside a server of"):
-                    await commit_entry(leader.context, change(op, "file-system-certificate"))
-            with pytest.raises(ProconsulError, match="transfer-leader"):
-                await leader.call(methods.CONFIG_ENTRY_DELETE, change("", "tcp-route"))
-
-            await leader.context.apply(
-                MessageType.CONFIG_ENTRY, change("upsert", "exported-services")
-            )
-            await until(lambda: other.is_leader)
-
-    asyncio.run(run())
+        await leader.context.apply(MessageType.CONFIG_ENTRY, change("upsert", "exported-services"))
+        await until(lambda: other.is_leader)

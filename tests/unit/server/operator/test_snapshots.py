@@ -35,6 +35,7 @@ from proconsul.server.operator.snapshots import Snapshots
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.blocking import run_blocking
 from tests.support.server_support import running, server_config
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
@@ -83,7 +84,7 @@ def _fails(
     dialer, server = _Dialer(), server or _Server()
     asked = Snapshots(server, server, server, None, dialer)  # type: ignore[arg-type]
     with pytest.raises(error):
-        asyncio.run(asked.snapshot(request, nothing()))
+        run_blocking(asked.snapshot(request, nothing()))
     return dialer.tried
 
 
@@ -121,63 +122,54 @@ def _write(key: str) -> kv.KVSRequest:
     return kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry.of(key, b"v"))
 
 
-def test_a_state_goes_out_and_comes_back() -> None:
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            await server.context.apply(MessageType.KVS, _write("kept"))
-            response, archive = await server.snapshots.snapshot(SnapshotRequest("dc1"), nothing())
-            data = b"".join([chunk async for chunk in archive])
-            assert response.index == server.raft.applied_index
-            assert response.known_leader
-            await server.context.apply(MessageType.KVS, _write("goes"))
-            restore = SnapshotRequest("dc1", op=SnapshotOp.RESTORE)
-            for bad in (data[:-9], data[:100], b""):
-                with pytest.raises(ArchiveError):
-                    await server.snapshots.snapshot(restore, _bytes(bad))
-            assert server.store.kv.get("goes").value is not None
-            before = server.raft.last_index
-            await server.snapshots.snapshot(restore, _bytes(data))
-            assert server.store.kv.get("kept").value is not None
-            assert server.store.kv.get("goes").value is None
-            assert server.raft.last_index > before
-            # The leader's routines run anew on the restored state, and agents are told to compare.
-            assert server.ready_for_consistent_reads
-            await server.context.apply(MessageType.KVS, _write("after"))
-            await until(lambda: server.store.catalog.node("s1").value is not None)
-
-    asyncio.run(run())
+async def test_a_state_goes_out_and_comes_back() -> None:
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        await server.context.apply(MessageType.KVS, _write("kept"))
+        response, archive = await server.snapshots.snapshot(SnapshotRequest("dc1"), nothing())
+        data = b"".join([chunk async for chunk in archive])
+        assert response.index == server.raft.applied_index
+        assert response.known_leader
+        await server.context.apply(MessageType.KVS, _write("goes"))
+        restore = SnapshotRequest("dc1", op=SnapshotOp.RESTORE)
+        for bad in (data[:-9], data[:100], b""):
+            with pytest.raises(ArchiveError):
+                await server.snapshots.snapshot(restore, _bytes(bad))
+        assert server.store.kv.get("goes").value is not None
+        before = server.raft.last_index
+        await server.snapshots.snapshot(restore, _bytes(data))
+        assert server.store.kv.get("kept").value is not None
+        assert server.store.kv.get("goes").value is None
+        assert server.raft.last_index > before
+        # The leader's routines run anew on the restored state, and agents are told to compare.
+        assert server.ready_for_consistent_reads
+        await server.context.apply(MessageType.KVS, _write("after"))
+        await until(lambda: server.store.catalog.node("s1").value is not None)
 
 
-def test_only_a_few_archives_are_held_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_a_few_archives_are_held_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_space(*_: Any) -> None:
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(snapshots, "SAVE_WAIT_S", 0.05)
-
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            request = SnapshotRequest("dc1")
-            held = [(await server.snapshots.snapshot(request, nothing()))[1] for _ in range(2)]
-            with pytest.raises(DomainError, match="2 snapshots are being saved by this server"):
-                await server.snapshots.snapshot(request, nothing())
-            await held[0].aclose()  # unread
-            await held[0].aclose()
-            assert b"".join([chunk async for chunk in held[1]])
-            with monkeypatch.context() as broken:
-                broken.setattr("proconsul.raft.snapshot_archive.write_archive", no_space)
-                for _ in range(3):
-                    with pytest.raises(DomainError, match="failed to write snapshot file"):
-                        await server.snapshots.snapshot(request, nothing())
-            for answer in [
-                (await server.snapshots.snapshot(request, nothing()))[1] for _ in range(2)
-            ]:
-                await answer.aclose()
-
-    asyncio.run(run())
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        request = SnapshotRequest("dc1")
+        held = [(await server.snapshots.snapshot(request, nothing()))[1] for _ in range(2)]
+        with pytest.raises(DomainError, match="2 snapshots are being saved by this server"):
+            await server.snapshots.snapshot(request, nothing())
+        await held[0].aclose()  # unread
+        await held[0].aclose()
+        assert b"".join([chunk async for chunk in held[1]])
+        with monkeypatch.context() as broken:
+            broken.setattr("proconsul.raft.snapshot_archive.write_archive", no_space)
+            for _ in range(3):
+                with pytest.raises(DomainError, match="failed to write snapshot file"):
+                    await server.snapshots.snapshot(request, nothing())
+        for answer in [(await server.snapshots.snapshot(request, nothing()))[1] for _ in range(2)]:
+            await answer.aclose()
 
 
 async def _archive(server: Server) -> bytes:
@@ -188,97 +180,88 @@ async def _archive(server: Server) -> bytes:
 RESTORE = SnapshotRequest("dc1", op=SnapshotOp.RESTORE)
 
 
-def test_who_goes_away_during_a_restore_leaves_a_whole_leader() -> None:
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            data = await _archive(server)
-            await server.context.apply(MessageType.KVS, _write("goes"))
-            leader_routines, reached, go = (
-                server.leadership.leader_routines,
-                asyncio.Event(),
-                asyncio.Event(),
+async def test_who_goes_away_during_a_restore_leaves_a_whole_leader() -> None:
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        data = await _archive(server)
+        await server.context.apply(MessageType.KVS, _write("goes"))
+        leader_routines, reached, go = (
+            server.leadership.leader_routines,
+            asyncio.Event(),
+            asyncio.Event(),
+        )
+        barrier, ready = server.raft.barrier, []
+
+        async def slow(deadline: float) -> None:
+            if server.leadership.leader_routines is leader_routines:
+                ready.append(server.ready_for_consistent_reads)
+                reached.set()
+                await go.wait()
+            await barrier(deadline)
+
+        server.raft.barrier = slow  # type: ignore[method-assign]
+        restoring = asyncio.create_task(server.snapshots.snapshot(RESTORE, _bytes(data)))
+        await reached.wait()
+        restoring.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await restoring
+        go.set()
+        await until(
+            lambda: (
+                server.leadership.leader_routines is not leader_routines
+                and server.ready_for_consistent_reads
             )
-            barrier, ready = server.raft.barrier, []
-
-            async def slow(deadline: float) -> None:
-                if server.leadership.leader_routines is leader_routines:
-                    ready.append(server.ready_for_consistent_reads)
-                    reached.set()
-                    await go.wait()
-                await barrier(deadline)
-
-            server.raft.barrier = slow  # type: ignore[method-assign]
-            restoring = asyncio.create_task(server.snapshots.snapshot(RESTORE, _bytes(data)))
-            await reached.wait()
-            restoring.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await restoring
-            go.set()
-            await until(
-                lambda: (
-                    server.leadership.leader_routines is not leader_routines
-                    and server.ready_for_consistent_reads
-                )
-            )
-            assert ready == [False]  # nobody reads what a quorum may not have
-            assert server.store.kv.get("goes").value is None
-
-    asyncio.run(run())
+        )
+        assert ready == [False]  # nobody reads what a quorum may not have
+        assert server.store.kv.get("goes").value is None
 
 
 @pytest.mark.parametrize("undecided", [True, False])
-def test_the_routines_begin_anew_unless_nothing_has_changed(undecided: bool) -> None:
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            data = await _archive(server)
-            leader_routines = server.leadership.leader_routines
+async def test_the_routines_begin_anew_unless_nothing_has_changed(undecided: bool) -> None:
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        data = await _archive(server)
+        leader_routines = server.leadership.leader_routines
 
-            async def fails(*_: object) -> None:
-                assert not server.ready_for_consistent_reads
-                raise (RestoreUndecided if undecided else SnapshotError)("the reason")
+        async def fails(*_: object) -> None:
+            assert not server.ready_for_consistent_reads
+            raise (RestoreUndecided if undecided else SnapshotError)("the reason")
 
-            server.raft.restore = fails  # type: ignore[method-assign,assignment]
-            with pytest.raises(DomainError, match="restoring snapshot: the reason"):
-                await server.snapshots.snapshot(RESTORE, _bytes(data))
-            assert server.ready_for_consistent_reads
-            assert (server.leadership.leader_routines is not leader_routines) is undecided
-
-    asyncio.run(run())
+        server.raft.restore = fails  # type: ignore[method-assign,assignment]
+        with pytest.raises(DomainError, match="restoring snapshot: the reason"):
+            await server.snapshots.snapshot(RESTORE, _bytes(data))
+        assert server.ready_for_consistent_reads
+        assert (server.leadership.leader_routines is not leader_routines) is undecided
 
 
-def test_routines_that_end_late_are_taken_up_all_the_same() -> None:
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            leader_routines, go = server.leadership.leader_routines, asyncio.Event()
+async def test_routines_that_end_late_are_taken_up_all_the_same() -> None:
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        leader_routines, go = server.leadership.leader_routines, asyncio.Event()
 
-            async def stubborn() -> None:
-                try:
-                    await asyncio.sleep(60)
-                finally:
-                    await go.wait()
+        async def stubborn() -> None:
+            try:
+                await asyncio.sleep(60)
+            finally:
+                await go.wait()
 
-            assert server.leadership._task is not None
-            server.leadership._task.cancel()
-            server.leadership._task = server._scope.spawn("stubborn", stubborn())
-            await asyncio.sleep(0)
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.05):
-                    await server.leadership.reassert()
-            assert server.leadership.leader_routines is not leader_routines
-            await until(lambda: server.ready_for_consistent_reads)
-            go.set()
-
-    asyncio.run(run())
+        assert server.leadership._task is not None
+        server.leadership._task.cancel()
+        server.leadership._task = server._scope.spawn("stubborn", stubborn())
+        await asyncio.sleep(0)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.05):
+                await server.leadership.reassert()
+        assert server.leadership.leader_routines is not leader_routines
+        await until(lambda: server.ready_for_consistent_reads)
+        go.set()
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_temporary_files_are_closed_and_never_by_the_loop(
+async def test_temporary_files_are_closed_and_never_by_the_loop(
     is_damaged: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The system frees the blocks of such a file while it is closed."""
@@ -292,18 +275,15 @@ def test_temporary_files_are_closed_and_never_by_the_loop(
         def close(self) -> None:
             closers[self] = closers[self] or threading.current_thread()
 
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            monkeypatch.setattr(tempfile, "TemporaryFile", Noting)
-            monkeypatch.setattr(tempfile, "SpooledTemporaryFile", Noting)
-            _, answer = await server.snapshots.snapshot(SnapshotRequest(), nothing())
-            data = b"".join([chunk async for chunk in answer])
-            with pytest.raises(ArchiveError) if is_damaged else nullcontext():
-                await server.snapshots.snapshot(RESTORE, _bytes(data[:100] if is_damaged else data))
-            await until(lambda: all(closers.values()))
-
-    asyncio.run(run())
+    server = Server(server_config("s1"), Metrics())
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        monkeypatch.setattr(tempfile, "TemporaryFile", Noting)
+        monkeypatch.setattr(tempfile, "SpooledTemporaryFile", Noting)
+        _, answer = await server.snapshots.snapshot(SnapshotRequest(), nothing())
+        data = b"".join([chunk async for chunk in answer])
+        with pytest.raises(ArchiveError) if is_damaged else nullcontext():
+            await server.snapshots.snapshot(RESTORE, _bytes(data[:100] if is_damaged else data))
+        await until(lambda: all(closers.values()))
     assert len(closers) == 3
     assert threading.current_thread() not in closers.values()

@@ -298,7 +298,7 @@ def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_a
     server.create(may('query_prefix "" { policy = "write" }'), session=first, service=LARGE)
 
 
-def test_queries_that_arrive_together_cannot_pass_the_limit(
+async def test_queries_that_arrive_together_cannot_pass_the_limit(
     server: QueryServerInMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
@@ -310,9 +310,7 @@ def test_queries_that_arrive_together_cannot_pass_the_limit(
         await asyncio.sleep(0)
         return await apply(type_, command)
 
-    async def scene() -> list[Any]:
-        calls = [handler(request, Call(may(""), None)) for _ in range(10)]
-        return await asyncio.gather(*calls, return_exceptions=True)
-
     monkeypatch.setattr(server, "apply", slowly)
-    assert sum(isinstance(answer, str) for answer in asyncio.run(scene())) == 2
+    calls = [handler(request, Call(may(""), None)) for _ in range(10)]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert sum(isinstance(result, str) for result in results) == 2

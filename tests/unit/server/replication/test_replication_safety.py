@@ -16,7 +16,10 @@ from proconsul.rpc import methods
 from proconsul.server.replication.fingerprint import FINGERPRINT
 from proconsul.server.replication.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
 from proconsul.util.errors import ProconsulError
-from tests.support.replication_support import MASTER, RULES, Pair, federated, in_virtual_time
+from tests.support.replication_support import MASTER, RULES, Pair, federated
+
+pytestmark = pytest.mark.virtual_time
+
 
 NO_ACLS = {"acl": {"enabled": False}}
 SETUPS = {
@@ -44,7 +47,6 @@ async def fill(pair: Pair) -> dict[Any, Any]:
 
 @pytest.mark.parametrize("recovery", ["restore", "command"])
 @pytest.mark.parametrize("setup", SETUPS)
-@in_virtual_time
 async def test_a_wiped_primary_erases_nothing(setup: str, recovery: str) -> None:
     async with federated(**SETUPS[setup]) as pair:
         rows, backup = await fill(pair), pair.primary.backup()
@@ -64,7 +66,6 @@ async def test_a_wiped_primary_erases_nothing(setup: str, recovery: str) -> None
 
 
 @pytest.mark.parametrize("setup", ["mesh", "ACLs"])
-@in_virtual_time
 async def test_data_that_consul_replicated_are_protected_too(setup: str) -> None:
     async with federated(**SETUPS[setup]) as pair:
         rows = await fill(pair)
@@ -76,7 +77,6 @@ async def test_data_that_consul_replicated_are_protected_too(setup: str) -> None
         assert pair.secondary.rows() == rows
 
 
-@in_virtual_time
 async def test_only_an_operator_of_a_secondary_may_accept_a_primary() -> None:
     async with federated() as pair:
         for method in (methods.OPERATOR_FOLLOW_PRIMARY, methods.INTERNAL_REPLICATION_PROBLEMS):
@@ -96,7 +96,6 @@ async def test_only_an_operator_of_a_secondary_may_accept_a_primary() -> None:
         (RULES, ["dc2"]),
     ],
 )
-@in_virtual_time
 async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair: str) -> None:
     async with federated() as pair:
         weak, policy = await pair.primary.new_token(rules, datacenters=datacenters)
@@ -116,7 +115,6 @@ async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair
         await pair.converged()
 
 
-@in_virtual_time
 async def test_with_default_allow_the_token_needs_no_rule_for_services() -> None:
     async with federated(acl={"default_policy": "allow"}) as pair:
         pair.token, _ = await pair.primary.new_token('acl = "write"')
@@ -124,7 +122,6 @@ async def test_with_default_allow_the_token_needs_no_rule_for_services() -> None
         await fill(pair)
 
 
-@in_virtual_time
 async def test_deletions_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "proconsul")
     async with federated() as pair:
@@ -140,7 +137,6 @@ async def test_deletions_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert secret not in caplog.text
 
 
-@in_virtual_time
 async def test_services_that_a_failover_links_change_their_protocol() -> None:
     async with federated() as pair:
         primary, failover = pair.primary, {"*": {"Service": "spare"}}
@@ -158,7 +154,6 @@ async def test_services_that_a_failover_links_change_their_protocol() -> None:
         assert pair.secondary.store.config_entries.find("service-resolver", "other") == other
 
 
-@in_virtual_time
 async def test_a_tcp_listener_arrives_after_its_service_became_http() -> None:
     async with federated() as pair:
         await pair.secondary.stop()
@@ -169,7 +164,6 @@ async def test_a_tcp_listener_arrives_after_its_service_became_http() -> None:
         await pair.converged()
 
 
-@in_virtual_time
 async def test_the_services_behind_a_split_tcp_service_change_their_protocol() -> None:
     async with federated() as pair:
         for protocol in ("http", "grpc"):
@@ -183,7 +177,6 @@ async def test_the_services_behind_a_split_tcp_service_change_their_protocol() -
             await pair.converged()
 
 
-@in_virtual_time
 async def test_a_local_token_is_anonymous_in_other_datacenters() -> None:
     async with federated() as pair:
         await fill(pair)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import io
 import os
@@ -170,8 +169,8 @@ def test_errors_never_quote_credentials(token: str) -> None:
     assert "SECRET" not in repr(result)
 
 
-def test_a_store_that_hangs_is_given_up() -> None:
+async def test_a_store_that_hangs_is_given_up() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, tempfile.TemporaryFile() as file:
         os.write(file.fileno(), archive())
-        result = asyncio.run(run_job(s3_job(silent.getsockname()[1], file.fileno(), timeout_s=1)))
+        result = await run_job(s3_job(silent.getsockname()[1], file.fileno(), timeout_s=1))
     assert (result.file, result.reason) == ("", "s3://bucket did not finish within 1s")

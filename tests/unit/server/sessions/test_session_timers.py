@@ -18,7 +18,6 @@ from proconsul.state import sessions as sessions_state
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
 from proconsul.telemetry.metrics import Metrics
-from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.server_support import running, server_config
@@ -48,86 +47,78 @@ class _Log:
         return session
 
 
-def test_sessions_end_after_twice_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_sessions_end_after_twice_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_timers, "RETRY_S", 0.01)
-
-    async def run() -> None:
-        log = _Log()
-        log.failures = 2
-        timers = SessionTimers(log)  # type: ignore[arg-type]
-        loop = asyncio.get_running_loop()
-        found = log.add(s.Session(id="found", ttl="100ms"))
-        for name, ttl in (("no", ""), ("zero", "0s"), ("odd", "x"), ("long", "1h")):
-            log.add(s.Session(id=name, ttl=ttl))
-        timers.reset(found)
-        assert len(timers) == 0  # it does not lead
-        began = loop.time()
-        leading = loop.create_task(timers.run())
-        await until(lambda: len(timers) == 2)
-        renewed = s.Session(id="renewed", ttl="150ms")
-        cleared = s.Session(id="cleared", ttl="50ms")
-        timers.reset(renewed)
-        timers.reset(cleared)
-        timers.clear("cleared")
-        await until(lambda: log.ended == ["found"])
-        assert loop.time() - began >= 0.2
-        timers.reset(renewed)
-        again = loop.time()
-        await until(lambda: log.ended == ["found", "renewed"])
-        assert loop.time() - again >= 0.3
-        leading.cancel()
-        await asyncio.wait([leading])
-        assert len(timers) == 0
-
-    virtual_time.run(run())
+    log = _Log()
+    log.failures = 2
+    timers = SessionTimers(log)  # type: ignore[arg-type]
+    loop = asyncio.get_running_loop()
+    found = log.add(s.Session(id="found", ttl="100ms"))
+    for name, ttl in (("no", ""), ("zero", "0s"), ("odd", "x"), ("long", "1h")):
+        log.add(s.Session(id=name, ttl=ttl))
+    timers.reset(found)
+    assert len(timers) == 0  # it does not lead
+    began = loop.time()
+    leading = loop.create_task(timers.run())
+    await until(lambda: len(timers) == 2)
+    renewed = s.Session(id="renewed", ttl="150ms")
+    cleared = s.Session(id="cleared", ttl="50ms")
+    timers.reset(renewed)
+    timers.reset(cleared)
+    timers.clear("cleared")
+    await until(lambda: log.ended == ["found"])
+    assert loop.time() - began >= 0.2
+    timers.reset(renewed)
+    again = loop.time()
+    await until(lambda: log.ended == ["found", "renewed"])
+    assert loop.time() - again >= 0.3
+    leading.cancel()
+    await asyncio.wait([leading])
+    assert len(timers) == 0
 
 
-def test_a_session_and_its_lock_on_a_server() -> None:
-    async def run() -> None:
-        server = Server(server_config("s1", session_ttl_min_s=0.1), Metrics())
-        async with running(server):
-            await until(lambda: server.store.catalog.node("s1").value is not None)
+async def test_a_session_and_its_lock_on_a_server() -> None:
+    server = Server(server_config("s1", session_ttl_min_s=0.1), Metrics())
+    async with running(server):
+        await until(lambda: server.store.catalog.node("s1").value is not None)
 
-            async def create(**fields: object) -> str:
-                session = s.Session(node="s1", **fields)  # type: ignore[arg-type]
-                request = s.SessionRequest(datacenter="dc1", op=s.SESSION_CREATE, session=session)
-                found: str = await server.call(methods.SESSION_APPLY, request)
-                return found
+        async def create(**fields: object) -> str:
+            session = s.Session(node="s1", **fields)  # type: ignore[arg-type]
+            request = s.SessionRequest(datacenter="dc1", op=s.SESSION_CREATE, session=session)
+            found: str = await server.call(methods.SESSION_APPLY, request)
+            return found
 
-            async def lock(key: str, session: str) -> bool:
-                entry = kv.DirEntry.of(key, b"", session=session)
-                request = kv.KVSRequest(datacenter="dc1", op=kv.KV_LOCK, dir_ent=entry)
-                taken: bool = await server.call(methods.KVS_APPLY, request)
-                return taken
+        async def lock(key: str, session: str) -> bool:
+            entry = kv.DirEntry.of(key, b"", session=session)
+            request = kv.KVSRequest(datacenter="dc1", op=kv.KV_LOCK, dir_ent=entry)
+            taken: bool = await server.call(methods.KVS_APPLY, request)
+            return taken
 
-            for fields, text in (
-                (
-                    {"ttl": "1ms"},
-                    r"Invalid Session TTL '1000000', must be between \[100ms=24h0m0s\]",
-                ),
-                ({"ttl": "25h"}, "Invalid Session TTL"),
-                ({"ttl": "x"}, "Session TTL 'x' invalid"),
-                ({"behavior": "x"}, "Invalid Behavior setting 'x'"),
-            ):
-                with pytest.raises(RequestError, match=text):
-                    await create(**fields)
-            short = await create(ttl="1500ms", lock_delay_ns=3_000_000_000)
-            other = await create()
-            assert await lock("k", short)
-            assert not await lock("k", other)
-            asked = s.SessionSpecificRequest(datacenter="dc1", session=short)  # the old name
-            renewed = await server.call(methods.SESSION_RENEW, asked)
-            assert [row.id for row in renewed.sessions] == [short]
-            await until(lambda: server.store.sessions.get(short).value is None)
-            assert not await lock("k", other)  # it rests
-            deadline = asyncio.get_running_loop().time() + 30
-            while not await lock("k", other):
-                assert asyncio.get_running_loop().time() < deadline
-                await asyncio.sleep(0.02)
-            assert (await server.call(methods.SESSION_RENEW, asked)).sessions is None
-            listed = await server.call(
-                methods.SESSION_LIST, s.SessionSpecificRequest(datacenter="dc1")
-            )
-            assert [row.id for row in listed.sessions] == [other]
-
-    asyncio.run(run())
+        for fields, text in (
+            (
+                {"ttl": "1ms"},
+                r"Invalid Session TTL '1000000', must be between \[100ms=24h0m0s\]",
+            ),
+            ({"ttl": "25h"}, "Invalid Session TTL"),
+            ({"ttl": "x"}, "Session TTL 'x' invalid"),
+            ({"behavior": "x"}, "Invalid Behavior setting 'x'"),
+        ):
+            with pytest.raises(RequestError, match=text):
+                await create(**fields)
+        short = await create(ttl="1500ms", lock_delay_ns=3_000_000_000)
+        other = await create()
+        assert await lock("k", short)
+        assert not await lock("k", other)
+        asked = s.SessionSpecificRequest(datacenter="dc1", session=short)  # the old name
+        renewed = await server.call(methods.SESSION_RENEW, asked)
+        assert [row.id for row in renewed.sessions] == [short]
+        await until(lambda: server.store.sessions.get(short).value is None)
+        assert not await lock("k", other)  # it rests
+        deadline = asyncio.get_running_loop().time() + 30
+        while not await lock("k", other):
+            assert asyncio.get_running_loop().time() < deadline
+            await asyncio.sleep(0.02)
+        assert (await server.call(methods.SESSION_RENEW, asked)).sessions is None
+        listed = await server.call(methods.SESSION_LIST, s.SessionSpecificRequest(datacenter="dc1"))
+        assert [row.id for row in listed.sessions] == [other]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import ExitStack
 
 import pytest
@@ -14,30 +14,29 @@ from proconsul.federation.status.overview.viewers import TOKENS_MAX, Viewers
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.single_flight import SingleFlight
-from proconsul.testing import virtual_time
 from tests.support.probe_report_support import Servers, probe, wall
 
-Story = Callable[[Servers, LiveMatrix], Awaitable[None]]
+pytestmark = pytest.mark.virtual_time
 
 
-def with_datacenters(count: int) -> Callable[[Story], Callable[[], None]]:
-    """Turns a story into a test that runs in virtual time."""
-
-    async def run(story: Story) -> None:
-        servers = Servers(*(f"dc{number + 1}" for number in range(count)))
-        async with TaskScope("test") as scope:
-            await story(servers, LiveMatrix(servers.client, scope.spawn, wall))
-
-    return lambda story: lambda: virtual_time.run(run(story))
+@pytest.fixture
+def servers(datacenters: int) -> Servers:
+    return Servers(*(f"dc{number + 1}" for number in range(datacenters)))
 
 
-@with_datacenters(1)
+@pytest.fixture
+async def live(servers: Servers) -> AsyncIterator[LiveMatrix]:
+    async with TaskScope("test") as scope:
+        yield LiveMatrix(servers.client, scope.spawn, wall)
+
+
+@pytest.mark.parametrize("datacenters", [1])
 async def test_a_single_datacenter_has_no_links(servers: Servers, live: LiveMatrix) -> None:
     matrix = (await live.get(0, 0))[1]
     assert (matrix.state, matrix.links, matrix.datacenters[0].leader) == ("works", [], "s1")
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_a_dead_gateway_ends_a_blocking_query(servers: Servers, live: LiveMatrix) -> None:
     seen, started = (await live.get(0, 0))[0], wall()
     servers.probes["dc2"]["dc2"] = probe("dc2", "dial", "gateway-refused")
@@ -47,7 +46,7 @@ async def test_a_dead_gateway_ends_a_blocking_query(servers: Servers, live: Live
     assert matrix.datacenters[1].gateways[0].state == "fails"
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_viewers_share_requests_that_end_with_them(
     servers: Servers, live: LiveMatrix
 ) -> None:
@@ -58,7 +57,7 @@ async def test_viewers_share_requests_that_end_with_them(
     assert servers.calls <= 6 * one_round
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_a_silent_datacenter_keeps_its_last_data(servers: Servers, live: LiveMatrix) -> None:
     await live.get(0, 0)
     servers.silent.add("dc2")
@@ -71,7 +70,7 @@ async def test_a_silent_datacenter_keeps_its_last_data(servers: Servers, live: L
     assert (there.state, back.state, back.last_state) == ("fails", "unknown", "works")
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_our_dead_gateway_is_not_blamed_on_others(servers: Servers, live: LiveMatrix) -> None:
     servers.silent.add("dc2")
     servers.probes["dc1"]["dc2"] = probe("dc2", "dial", "gateway-refused")
@@ -79,14 +78,14 @@ async def test_our_dead_gateway_is_not_blamed_on_others(servers: Servers, live: 
     assert (other.state, other.gateways[0].state) == ("unknown", "unknown")
 
 
-@with_datacenters(3)
+@pytest.mark.parametrize("datacenters", [3])
 async def test_the_first_picture_does_not_wait(servers: Servers, live: LiveMatrix) -> None:
     servers.silent.add("dc2")
     matrix = (await live.get(1, 60))[1]
     assert [row.view for row in matrix.datacenters] == ["live", "pending", "live"]
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_a_refusal_removes_what_the_token_saw(servers: Servers, live: LiveMatrix) -> None:
     seen = (await live.get(0, 0))[0]
     servers.errors["dc2"] = PermissionDeniedError()
@@ -94,14 +93,14 @@ async def test_a_refusal_removes_what_the_token_saw(servers: Servers, live: Live
     assert (row.view, row.leader, row.replication) == ("denied", "", [])
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_a_cut_off_replica_has_no_known_lag(servers: Servers, live: LiveMatrix) -> None:
     servers.probes["dc2"]["dc1"] = probe("dc1", "TLS", "certificate-expired")
     replica = (await live.get(0, 0))[1].datacenters[1].replication[0]
     assert (replica.state, replica.lag_rows) == ("fails", None)
 
 
-@with_datacenters(2)
+@pytest.mark.parametrize("datacenters", [2])
 async def test_servers_of_consul_at_home_limit_all_views(
     servers: Servers, live: LiveMatrix
 ) -> None:
@@ -111,7 +110,7 @@ async def test_servers_of_consul_at_home_limit_all_views(
     assert {(row.view, len(row.servers)) for row in matrix.datacenters} == {("limited", 3)}
 
 
-@with_datacenters(DATACENTERS_MAX + 2)
+@pytest.mark.parametrize("datacenters", [DATACENTERS_MAX + 2])
 async def test_datacenters_above_the_limit_are_counted(servers: Servers, live: LiveMatrix) -> None:
     assert len((await live.get(0, 0))[1].datacenters) == DATACENTERS_MAX
     assert live.omitted == 2
@@ -128,15 +127,13 @@ def test_only_idle_tokens_are_evicted_for_new_ones() -> None:
         assert viewer.requests == 1
 
 
-def test_shared_work_outlives_a_caller_that_gives_up() -> None:
+@pytest.mark.virtual_time
+async def test_shared_work_outlives_a_caller_that_gives_up() -> None:
     async def work() -> float:
         return await asyncio.sleep(5, wall())
 
-    async def main() -> None:
-        async with TaskScope("test") as scope:
-            shared, started = SingleFlight.of_task("work", work, scope.spawn, 1), wall()
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(shared, 2)
-            assert await shared - started < 1
-
-    virtual_time.run(main())
+    async with TaskScope("test") as scope:
+        shared, started = SingleFlight.of_task("work", work, scope.spawn, 1), wall()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(shared, 2)
+        assert await shared - started < 1

@@ -10,26 +10,30 @@ from msgspec.structs import replace
 from proconsul.domain.errors import NoLeaderError
 from proconsul.federation.status.overview.servers import ServerOverviews
 from proconsul.rpc import methods
-from proconsul.testing import virtual_time
 from tests.support.probe_report_support import PEERS, Servers, wall
 
+pytestmark = pytest.mark.virtual_time
 
-def advice(servers: Servers) -> tuple[str, list[str]]:
-    overview = virtual_time.run(ServerOverviews(servers.client).get("dc1"))
+
+async def advice(servers: Servers) -> tuple[str, list[str]]:
+    overview = await ServerOverviews(servers.client).get("dc1")
     return overview.state, [f"{item.cause} {item.node}".strip() for item in overview.advice]
 
 
-def test_three_healthy_servers_need_no_advice() -> None:
-    assert advice(Servers("dc1")) == ("works", [])
+@pytest.mark.virtual_time
+async def test_three_healthy_servers_need_no_advice() -> None:
+    assert await advice(Servers("dc1")) == ("works", [])
 
 
-def test_a_dead_server_is_named() -> None:
+@pytest.mark.virtual_time
+async def test_a_dead_server_is_named() -> None:
     servers = Servers("dc1")
     servers.errors["s3"] = ConnectionRefusedError("refused")
-    assert advice(servers) == ("degraded", ["no-tolerance", "server-down s3"])
+    assert await advice(servers) == ("degraded", ["no-tolerance", "server-down s3"])
 
 
-def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> None:
+@pytest.mark.virtual_time
+async def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> None:
     servers = Servers("dc1")
     servers.peers = [replace(peer, leader=False) for peer in PEERS]
     for failing in (
@@ -39,37 +43,35 @@ def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> None:
         "s3",
     ):
         servers.errors[failing] = NoLeaderError()
-    assert advice(servers) == ("fails", ["no-leader", "server-down s2", "server-down s3"])
+    assert await advice(servers) == ("fails", ["no-leader", "server-down s2", "server-down s3"])
 
 
 @pytest.mark.parametrize(("free_mib", "state"), [(900, "degraded"), (100, "fails")])
-def test_a_filling_disk_comes_before_notes(free_mib: int, state: str) -> None:
+@pytest.mark.virtual_time
+async def test_a_filling_disk_comes_before_notes(free_mib: int, state: str) -> None:
     servers = Servers("dc1")
     servers.peers, servers.free_bytes = PEERS[:1], free_mib << 20
-    assert advice(servers) == (state, ["disk-low s1", "few-servers"])
+    assert await advice(servers) == (state, ["disk-low s1", "few-servers"])
 
 
-def test_an_unreachable_datacenter_keeps_its_servers_with_their_age() -> None:
-    async def main() -> None:
-        servers = Servers("dc1")
-        overviews = ServerOverviews(servers.client, wall)
-        await overviews.get("dc1")
-        servers.errors["dc1"] = ConnectionRefusedError("refused")
-        await asyncio.sleep(30.5)
-        last = await overviews.get("dc1")
-        assert (last.view, last.age_seconds) == ("unreachable", 30)
-        assert [server.state for server in last.servers] == ["unknown"] * 3
-
-    virtual_time.run(main())
+async def test_an_unreachable_datacenter_keeps_its_servers_with_their_age() -> None:
+    servers = Servers("dc1")
+    overviews = ServerOverviews(servers.client, wall)
+    await overviews.get("dc1")
+    servers.errors["dc1"] = ConnectionRefusedError("refused")
+    await asyncio.sleep(30.5)
+    last = await overviews.get("dc1")
+    assert (last.view, last.age_seconds) == ("unreachable", 30)
+    assert [server.state for server in last.servers] == ["unknown"] * 3
 
 
 @pytest.mark.parametrize(
     ("datacenter", "command"), [("dc1", "members"), ("dc2", "federation test dc1 dc2")]
 )
-def test_the_remedy_for_a_silent_datacenter_is_a_whole_command(
+async def test_the_remedy_for_a_silent_datacenter_is_a_whole_command(
     datacenter: str, command: str
 ) -> None:
     servers = Servers("dc1", "dc2")
     servers.silent.add(datacenter)
-    overview = virtual_time.run(ServerOverviews(servers.client).get(datacenter))
+    overview = await ServerOverviews(servers.client).get(datacenter)
     assert [f"`proconsul {command}`" in item.remedy for item in overview.advice] == [True]

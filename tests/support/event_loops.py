@@ -1,0 +1,77 @@
+"""A pytest plugin that gives each `async def` test an event loop and a deadline.
+
+AnyIO's plugin runs the tests, each on a new loop. That is uvloop, as in production, unless the test has
+the mark `virtual_time` or `asyncio_loop`, or the decorator `on_both_loops`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Generator
+from functools import wraps
+from typing import Any
+
+import pytest
+import uvloop
+
+from proconsul.testing.virtual_time import VirtualTimeLoop
+
+LoopFactory = Callable[[], asyncio.AbstractEventLoop]
+
+on_both_loops = pytest.mark.parametrize(
+    "loop_factory", [asyncio.SelectorEventLoop, uvloop.new_event_loop], ids=["asyncio", "uvloop"]
+)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for marker in (
+        "virtual_time(deadline_s=None): runs on a loop whose clock jumps to the next timer when idle",
+        "asyncio_loop: runs on the loop of the standard library instead of uvloop",
+        "deadline(seconds): cancels an async test after this much real time",
+    ):
+        config.addinivalue_line("markers", marker)
+
+
+@pytest.fixture
+def loop_factory(request: pytest.FixtureRequest) -> LoopFactory:
+    if request.node.get_closest_marker("virtual_time"):
+        return VirtualTimeLoop
+    if request.node.get_closest_marker("asyncio_loop"):
+        return asyncio.SelectorEventLoop
+    return uvloop.new_event_loop
+
+
+@pytest.fixture
+def anyio_backend(loop_factory: LoopFactory) -> tuple[str, dict[str, Any]]:
+    return "asyncio", {"loop_factory": loop_factory}
+
+
+def _deadline_s(item: pytest.Function) -> float | None:
+    """Returns the test's deadline on the clock of its loop. The default expires before pytest-timeout."""
+    if virtual := item.get_closest_marker("virtual_time"):
+        return virtual.kwargs.get("deadline_s")
+    if deadline := item.get_closest_marker("deadline"):
+        return deadline.args[0]
+    stated = item.get_closest_marker("timeout")
+    timeout_s = stated.args[0] if stated else item.config.getoption("timeout")
+    return 0.9 * float(item.config.getini("timeout") if timeout_s is None else timeout_s) or None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
+    """Cancels a test at its deadline. Unlike pytest-timeout's signal, that shows where the test waited."""
+    test = pyfuncitem.obj
+    if not inspect.iscoroutinefunction(test):
+        return (yield)
+
+    @wraps(test)
+    async def with_deadline(**fixtures: object) -> None:
+        async with asyncio.timeout(_deadline_s(pyfuncitem)):
+            await test(**fixtures)
+
+    pyfuncitem.obj = with_deadline
+    try:
+        return (yield)
+    finally:
+        pyfuncitem.obj = test
