@@ -110,7 +110,6 @@ async def test_a_task_that_is_cancelled_before_it_began_still_cleans_up(
     assert tasks.most_per_iteration() <= 2 * STEPS_MAX
 
 
-@pytest.mark.asyncio_loop
 async def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
     class OwnError(Exception):
         pass
@@ -132,6 +131,7 @@ async def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
         tasks.gate.set()
         others = tasks.start(10)
         future.set_exception(OwnError())
+        del future
         await asyncio.wait(others)
         assert (await waiting)() is None
     finally:

@@ -180,14 +180,14 @@ async def test_unread_views_expire_on_both_sides(client: Client) -> None:
     assert client.views.contact("dc1") is None
 
 
-@pytest.mark.parametrize(
-    ("module", "limit"),
-    [(health, "VIEWS_MAX"), (health, "BYTES_MAX"), (subscriptions, "VIEW_BYTES_MAX")],
-)
-async def test_beyond_a_limit_reads_are_ordinary_rpcs(
-    client: Client, module: object, limit: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(module, limit, 1)
+@pytest.fixture(params=["VIEWS_MAX", "BYTES_MAX", "VIEW_BYTES_MAX"])
+def _low_limit(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = subscriptions if request.param == "VIEW_BYTES_MAX" else health
+    monkeypatch.setattr(module, request.param, 1)
+
+
+@pytest.mark.usefixtures("_low_limit")
+async def test_beyond_a_limit_reads_are_ordinary_rpcs(client: Client) -> None:
     await client.read(service_name="web2")
     assert (nodes(await client.read()), len(client.fetched)) == (["n1"], 1)
 
