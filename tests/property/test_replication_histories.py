@@ -21,6 +21,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
+from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import config as ca_config
@@ -33,7 +34,6 @@ from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
-from proconsul.server.replication.replicator import FOREIGN_PRIMARY
 from proconsul.state.config_graph import compiled
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
@@ -243,7 +243,7 @@ class History:
         if is_long := self.rng.random() < 0.5:
             await pair.restart_secondary()
             await asyncio.sleep(2)
-            assert FOREIGN_PRIMARY in pair.secondary.problems()["intentions"]
+            assert ForeignPrimaryError.MESSAGE in pair.secondary.problems()["intentions"]
         follows = is_long and self.rng.random() < 0.5
         if not follows:
             pair.primary.restore(backup)

@@ -13,6 +13,7 @@ from proconsul.domain.acl.authorizer import NOBODY, AllowAll, Authorizer
 from proconsul.domain.base import raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import UnknownIdError
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
 from proconsul.domain.federation import states as f
 from proconsul.domain.kv import types as kv
@@ -185,7 +186,7 @@ class FakeAgent:
 
     async def authorizer(self, token: str) -> Authorizer:
         if token == "bad":
-            raise DomainError("ACL not found")
+            raise remote_error("ACL not found")
         return NOBODY if token == "nobody" else AllowAll()
 
     async def federation_status(self, token: str) -> Any:

@@ -20,6 +20,7 @@ from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain.acl import types as t
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
@@ -41,7 +42,7 @@ from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
-from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.endpoint_support import ServerInMemory
 
@@ -195,7 +196,7 @@ class Datacenter(ServerInMemory):
 
     async def send(self, to: Destination, method: str, body: bytes, _deadline: float) -> bytes:
         if to.datacenter != "dc1":
-            raise RemoteError("connection refused")
+            raise remote_error("connection refused")
         return await self._pair.to_primary(method, body)
 
 
@@ -224,14 +225,14 @@ class Pair:
     async def to_primary(self, method: str, body: bytes) -> bytes:
         await self.delay()
         if self.is_cut:
-            raise RemoteError("connection refused")
+            raise remote_error("connection refused")
         peer: Any = SimpleNamespace(address=("127.0.0.1", 1))
         self._in_flight.append(connection := asyncio.timeout(None))
         try:
             async with connection:
                 response = await self.primary.forwarder.dispatch(method, body, peer)
         except (ProconsulError, TimeoutError) as error:
-            raise RemoteError(str(error) or "connection reset") from error
+            raise remote_error(str(error) or "connection reset") from error
         finally:
             self._in_flight.remove(connection)
         await self.delay()

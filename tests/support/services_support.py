@@ -13,6 +13,7 @@ from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import CheckType
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Empty, Method
@@ -110,7 +111,7 @@ class FakeCatalog:
             raise error
         if request.service_id:
             if self.services.pop(request.service_id, None) is None:
-                raise RefusedError(f"Unknown service '{request.service_id}'")
+                raise remote_error(f"Unknown service '{request.service_id}'")
             self.checks = {
                 i: check
                 for i, check in self.checks.items()

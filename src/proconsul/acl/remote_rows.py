@@ -22,6 +22,7 @@ from proconsul.domain.acl.requests import (
     ACLTokenGetRequest,
 )
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.error_decoder import wrap_error
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import HopError
@@ -59,8 +60,9 @@ class Environment(NamedTuple):
 class AclRemoteError(ProconsulError):
     """No server that knows the token could be asked."""
 
-    def __init__(self, cause: Exception) -> None:
-        super().__init__(f"Error communicating with the ACL Datacenter: {cause}")
+    @classmethod
+    def of(cls, cause: Exception) -> AclRemoteError:
+        return wrap_error("Error communicating with the ACL Datacenter", cause, cls)
 
 
 class TokenChanged(Exception):
@@ -149,9 +151,9 @@ class RemoteRows:
             try:
                 await self._read_token(ANONYMOUS_SECRET, self._index)
                 break
+            except errors.AclNotFoundError:  # later versions of Consul respond like this
+                break
             except (ProconsulError, TimeoutError) as error:
-                if errors.ACL_NOT_FOUND in str(error):  # later versions of Consul respond like this
-                    break
                 self._note_disabled(error)
                 self._index = 0
                 await asyncio.sleep(QUERY_RETRY_S)
@@ -221,7 +223,7 @@ class RemoteRows:
         except (ProconsulError, TimeoutError) as error:
             self._watch_from(0)
             self._note_disabled(error)
-            if errors.ACL_NOT_FOUND in str(error):
+            if isinstance(error, errors.AclNotFoundError):
                 self.tokens.put(secret, None)
                 return None
             if known is not None and self._extends:
@@ -230,7 +232,7 @@ class RemoteRows:
             if known is not None and self.tokens.is_fresh(known):
                 return known.value
             self.tokens.forget(secret)
-            raise AclRemoteError(error) from error
+            raise AclRemoteError.of(error) from error
         self._watch_from(response.index)
         token: ACLToken | None = response.token
         if token is not None and token.local and response.source_datacenter != self._env.datacenter:
@@ -294,19 +296,19 @@ class RemoteRows:
             else:
                 roles = ACLRoleBatchGetRequest(role_ids=ids, **options)
                 rows = (await self._env.call(methods.ACL_ROLE_RESOLVE, roles)).roles or ()
+        except errors.AclNotFoundError as error:
+            self.tokens.put(secret, None)
+            raise errors.AclNotFoundError from error
+        except errors.PermissionDeniedError as error:
+            self.tokens.forget(secret)
+            raise TokenChanged from error
         except (ProconsulError, TimeoutError) as error:
             self._note_disabled(error)
-            if errors.ACL_NOT_FOUND in str(error):
-                self.tokens.put(secret, None)
-                raise errors.AclNotFoundError from error
-            if errors.is_permission_denied(error):
-                self.tokens.forget(secret)
-                raise TokenChanged from error
             if self._extends and len(old) == len(ids):
                 for row_id, value in old.items():
                     cache.put(row_id, value)
                 return _existing(old.values())
-            raise AclRemoteError(error) from error
+            raise AclRemoteError.of(error) from error
         by_id: dict[str, Any] = {row.id: row for row in rows}
         for row_id in ids:
             cache.put(row_id, by_id.get(row_id))
@@ -336,7 +338,7 @@ class RemoteRows:
         return self._settings.down_policy == "async-cache" or (self._extends and is_down)
 
     def _note_disabled(self, error: Exception) -> None:
-        if self._may_be_disabled and errors.ACL_DISABLED in str(error):
+        if self._may_be_disabled and isinstance(error, errors.AclDisabledError):
             ttl_s = self._settings.disabled_ttl_s
             log.debug("ACLs disabled on upstream servers, will retry: retry_interval=%gs", ttl_s)
             self._disabled_until = self._env.monotonic() + ttl_s

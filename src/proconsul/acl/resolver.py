@@ -37,11 +37,6 @@ SHORT_RULES_CHARS = 4096
 """Rules up to this length are parsed on the event loop, and longer ones on a thread."""
 
 
-class RootDeniedError(errors.DomainError):
-    def __init__(self) -> None:
-        super().__init__(errors.ACL_ROOT_DENIED)
-
-
 class TokenResolver:
     """The resolver of one agent."""
 
@@ -99,7 +94,7 @@ class TokenResolver:
         if not self.enabled:
             return EVERYTHING
         if secret in ROOTS:
-            raise RootDeniedError
+            raise errors.RootDeniedError
         until, changes, began = Until(), self._follow(), self._env.monotonic()
         try:
             _, policies = await self._rows.with_token(

@@ -20,6 +20,7 @@ from proconsul.domain.acl.identities import (
     valid_policies,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.error_decoder import wrap_error
 
 log = logging.getLogger("proconsul.acl")
 
@@ -88,8 +89,11 @@ class TokenRows:
             if not is_final:
                 token = await self._remote.token(secret, until)
             if token is None:
-                cause = errors.NOT_BOOTSTRAPPED if self._source.needs_bootstrap() else ""
-                raise errors.AclNotFoundError(cause)
+                if self._source.needs_bootstrap():
+                    raise wrap_error(
+                        errors.NOT_BOOTSTRAPPED, errors.AclNotFoundError(), errors.DomainError
+                    )
+                raise errors.AclNotFoundError
             now_ns, ends_ns = self._env.unix_ns(), token.expires_ns
             if ends_ns is not None:
                 if ends_ns < now_ns:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Generic, NamedTuple, TypeVar
 
-from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
+from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, TokenResolver
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
@@ -22,7 +22,12 @@ from proconsul.domain.catalog.types import (
     NodeService,
     is_reserved_check,
 )
-from proconsul.domain.errors import DomainError, MissingPermissionError, PermissionDeniedError
+from proconsul.domain.errors import (
+    DomainError,
+    MissingPermissionError,
+    PermissionDeniedError,
+    RootDeniedError,
+)
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote

@@ -76,7 +76,7 @@ class CoordinateSender:
         text = str(error) or "deadline exceeded"
         if not self._failures.should_log(text, asyncio.get_running_loop().time()):
             return
-        if errors.PERMISSION_DENIED in text or errors.ACL_NOT_FOUND in text:
+        if isinstance(error, errors.AccessDeniedError):
             log.warning("Coordinate update blocked by ACLs: error=%s", text)
         else:
             log.error("Coordinate update error: error=%s", text)

@@ -19,6 +19,7 @@ from proconsul.config.model import AgentConfig
 from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.dns_exchange import lookup_host
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.client.insecure import InsecureCaller
@@ -78,9 +79,9 @@ async def _call(
     try:
         body = await caller.call(server, AUTO_CONFIG_REQUEST.name, encode(request), deadline)
         return decode(body, ClientSettings)
-    except ProconsulError as error:
+    except UnknownMethodError:
         # Consul creates another token for each request, so it is asked only at the first start.
-        if "rpc: can't find" not in str(error) or request.earlier_token:
+        if request.earlier_token:
             raise
     initial = InitialRequest(request.datacenter, request.node, request.jwt.strip())
     body = await caller.call(server, AUTO_CONFIG_INITIAL.name, encode(initial), deadline)

@@ -6,11 +6,9 @@ from typing import Any, NamedTuple
 
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ID_ACCESSOR
-from proconsul.domain.enrolment.machines import REFUSED
+from proconsul.domain.error_decoder import LeadershipLostError, TransactionDoneError, remote_error
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Method
-from proconsul.runtime.clients import BUSY
-from proconsul.runtime.scheduler import OVER_BUDGET
 from proconsul.util.errors import ProconsulError
 
 
@@ -26,33 +24,36 @@ class Outcome(NamedTuple):
 
 
 SUCCESS, FAILURE, UNKNOWN = Outcome("success"), Outcome("failure"), Outcome("unknown")
-DENIED = Outcome("denied", errors.PERMISSION_DENIED)
-UNKNOWN_TOKEN = Outcome("denied", errors.ACL_NOT_FOUND)
+DENIED = Outcome("denied", errors.PermissionDeniedError.MESSAGE)
+UNKNOWN_TOKEN = Outcome("denied", errors.AclNotFoundError.MESSAGE)
 NOT_APPLIED = Outcome("failure", "a condition was not met")
-_BY_PHRASE = (
-    DENIED,
-    UNKNOWN_TOKEN,
-    Outcome("denied", errors.ACL_ROOT_DENIED),
-    Outcome("denied", REFUSED.rstrip(": ")),
-    Outcome("denied", "ACL bootstrap no longer allowed"),
-    Outcome("unknown", errors.OUTCOME_UNKNOWN),
-    Outcome("unknown", OVER_BUDGET),
-    Outcome("unknown", "the transaction is done"),
-    Outcome("unknown", "Raft error when restoring snapshot"),
-    Outcome("unknown", "timed out waiting for re-run of leader actions"),
-    Outcome("unknown", "leadership lost"),
-    Outcome("failure", errors.NO_LEADER),
-    Outcome("failure", errors.NO_SERVERS),
-    Outcome("failure", errors.NO_PATH_TO_DATACENTER),
-    Outcome("failure", errors.DC_NOT_AVAILABLE),
-    Outcome("failure", "rate limit exceeded"),
-    Outcome("failure", BUSY),
+_DENIALS = (errors.RootDeniedError, errors.EnrolmentRefusedError, errors.BootstrapClosedError)
+_UNDECIDED = (errors.OverBudgetError, errors.RestoreError, errors.LeaderActionsError)
+_OUTAGES = (
+    errors.NoLeaderError,
+    errors.NoServersError,
+    errors.NoPathToDatacenterError,
+    errors.DatacenterNotAvailableError,
+    errors.OverloadedError,
 )
+_LIMITS = (errors.RateExceededError, errors.RetryElsewhereError, errors.RetryLaterError)
+_BY_CLASS: dict[type[ProconsulError], Outcome] = {
+    errors.PermissionDeniedError: DENIED,
+    errors.AclNotFoundError: UNKNOWN_TOKEN,
+    **{kind: Outcome("denied", kind.MESSAGE) for kind in _DENIALS},
+    errors.OutcomeUnknownError: Outcome("unknown", errors.OutcomeUnknownError.SUFFIX),
+    **{kind: Outcome("unknown", kind.MESSAGE) for kind in _UNDECIDED},
+    TransactionDoneError: Outcome("unknown", "the transaction is done"),
+    LeadershipLostError: Outcome("unknown", "leadership lost"),
+    **{kind: Outcome("failure", kind.MESSAGE) for kind in _OUTAGES},
+    **dict.fromkeys(_LIMITS, Outcome("failure", "rate limit exceeded")),
+}
 
 
 def of_message(message: str, default: Outcome = FAILURE) -> Outcome:
     """Returns the outcome for the message of an error, which may have crossed RPC or HTTP."""
-    return next((outcome for outcome in _BY_PHRASE if outcome.error in message), default)
+    error = remote_error(message)
+    return next((found for kind, found in _BY_CLASS.items() if isinstance(error, kind)), default)
 
 
 def of_error(error: BaseException) -> Outcome:
@@ -64,7 +65,7 @@ def of_response(method: Method, request: Any, response: Any) -> Outcome:
     """Returns the outcome of an RPC that raised no error."""
     match method:
         case m.TXN_APPLY | m.TXN_READ if response.errors:
-            is_denied = any(DENIED.error in error.what for error in response.errors)
+            is_denied = any(of_message(error.what) is DENIED for error in response.errors)
             return DENIED if is_denied else NOT_APPLIED
         case m.ACL_TOKEN_READ if response.token is None and request.token_id_type != ID_ACCESSOR:
             return UNKNOWN_TOKEN

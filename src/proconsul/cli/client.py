@@ -34,13 +34,16 @@ DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
 
 
 class ApiError(CommandError):
-    """The agent could not be reached, or did not answer 200."""
+    """The agent could not be reached, or did not answer 200. It also has the class of the agent's error."""
 
-    def __init__(self, text: str, status: int = 0, index: int = 0) -> None:
-        super().__init__(text)
-        self.status = status
+    def __init__(self, text: str, status: int = 0, index: int = 0, body: str = "") -> None:
+        self.args, self.status, self.body = (text,), status, body
         self.index = index
         """The index from which a blocking query continues after a 404."""
+
+
+class AgentAbsentError(ApiError):
+    """Nothing listens at the agent's address."""
 
 
 class ConnectionSettings(NamedTuple):
@@ -183,7 +186,7 @@ class Client:
         except http.client.HTTPException:
             return  # the connection ended within a line
         except OSError as error:
-            raise ApiError(f'Get "{self._url(target)}": {self._why(error)}') from None
+            raise self._failure("GET", target, error) from None
 
     def post(self, path: str, body: bytes = b"", query: Query | None = None) -> bytes:
         """Sends a POST and returns the raw answer."""
@@ -309,7 +312,7 @@ class Client:
         except http.client.HTTPException as error:
             raise ApiError(f'{method.title()} "{self._url(target)}": {error!r}') from None
         except OSError as error:
-            raise ApiError(f'{method.title()} "{self._url(target)}": {self._why(error)}') from None
+            raise self._failure(method, target, error) from None
         return {name.lower(): value for name, value in response.getheaders()}
 
     @staticmethod
@@ -325,22 +328,25 @@ class Client:
         scheme = "http" if self.settings.scheme == "unix" else self.settings.scheme
         return f"{scheme}://{self.settings.address}{target}"
 
-    def _why(self, error: OSError) -> str:
-        reason = os_reason(error)
+    def _failure(self, method: str, target: str, error: OSError) -> ApiError:
+        request, reason = f'{method.title()} "{self._url(target)}"', os_reason(error)
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
             network = "unix" if self.settings.scheme == "unix" else "tcp"
             call = "connect: " if error.strerror else ""
-            return f"dial {network} {self.settings.address}: {call}{reason}"
-        return str(error) if not error.strerror else reason
+            return AgentAbsentError(
+                f"{request}: dial {network} {self.settings.address}: {call}{reason}"
+            )
+        return ApiError(f"{request}: {reason if error.strerror else error}")
 
 
 def _checked(response: http.client.HTTPResponse) -> http.client.HTTPResponse:
     """Returns the response if its status is 200. Raises `ApiError` with its text."""
     if response.status == 200:
         return response
-    text = response.read().decode("utf-8", "replace")
-    raise ApiError(
-        f"Unexpected response code: {response.status} ({text})",
-        response.status,
-        int(response.getheader("X-Consul-Index") or 0),
-    )
+    from proconsul.domain.error_decoder import decode_error
+
+    body = response.read().decode("utf-8", "replace")
+    status, index = response.status, int(response.getheader("X-Consul-Index") or 0)
+    error = decode_error(body, ApiError)
+    ApiError.__init__(error, f"Unexpected response code: {status} ({body})", status, index, body)
+    raise error

@@ -137,11 +137,11 @@ def pairs(items: Sequence[str], flag: str) -> dict[str, str]:
     return out_
 
 
-def load_data(argument: str) -> bytes:
+def load_data(argument: str, prefix: str = "Error! ") -> bytes:
     """Returns the file of `@file`, standard input for `-`, or the argument. Raises CommandError."""
     if argument.startswith("@"):
         path = argument[1:]
-        with file_errors("Error! Failed to read file", path), open(path, "rb") as file:
+        with file_errors(f"{prefix}Failed to read file", path), open(path, "rb") as file:
             return file.read()
     if argument == "-":
         return sys.stdin.buffer.read()

@@ -19,7 +19,7 @@ def error_prefix(prefix: str, *caught: type[Exception]) -> Iterator[None]:
     try:
         yield
     except caught as error:
-        raise CommandError(f"{prefix}: {error}") from None
+        raise CommandError(f"{prefix}: {error}") from error
 
 
 @contextmanager

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from proconsul.cli.client import AgentAbsentError
 from proconsul.cli.command import err
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import duration_flag
@@ -21,13 +22,12 @@ WAIT_S = 120.0
 PAUSE_S = 0.5
 
 _REASONS = (
-    ("connect: connection refused", "the agent to start"),
-    ("connect: no such file", "the agent to start"),
-    (errors.NO_SERVERS, "the agent to find a server"),
-    (errors.NO_LEADER, "the servers to elect a leader"),
-    (errors.NO_PATH_TO_DATACENTER, "the datacenter to be reachable"),
-    (errors.DC_NOT_AVAILABLE, "the datacenter to be reachable"),
-    (errors.ACL_NOT_FOUND, "the token to be known here; a new secondary copies tokens from the primary"),
+    (AgentAbsentError, "the agent to start"),
+    (errors.NoServersError, "the agent to find a server"),
+    (errors.NoLeaderError, "the servers to elect a leader"),
+    (errors.NoPathToDatacenterError, "the datacenter to be reachable"),
+    (errors.DatacenterNotAvailableError, "the datacenter to be reachable"),
+    (errors.AclNotFoundError, "the token to be known here; a new secondary copies tokens from the primary"),
 )  # fmt: skip
 """Errors that disappear by themselves after a start, and the text about what the command waits for."""
 _PERMISSION = (
@@ -63,7 +63,7 @@ class StartupRetry:
             try:
                 return request()
             except CommandError as error:
-                missing = self._missing(str(error))
+                missing = self._missing(error.__cause__ or error)  # `error_prefix` may wrap it
                 if not missing or not self.wait_for(missing, str(error)):
                     raise
 
@@ -86,9 +86,9 @@ class StartupRetry:
         time.sleep(PAUSE_S)
         return True
 
-    def _missing(self, text: str) -> str:
-        if errors.ACL_NOT_FOUND in text:
+    def _missing(self, error: BaseException) -> str:
+        if isinstance(error, errors.AclNotFoundError):
             self._permissions_may_come = True
-        elif self._permissions_may_come and errors.PERMISSION_DENIED in text:
+        elif self._permissions_may_come and isinstance(error, errors.PermissionDeniedError):
             return _PERMISSION
-        return next((missing for sign, missing in _REASONS if sign in text), "")
+        return next((missing for kind, missing in _REASONS if isinstance(error, kind)), "")

@@ -1,4 +1,8 @@
-"""Errors that cross Consul's RPC as text. Clients compare these texts, so they must never change."""
+"""The errors that callers tell apart, and their messages.
+
+RPC and HTTP carry only an error's message, from which `error_decoder` recovers the class. Consul's agents and
+clients compare these messages too, so they must never change.
+"""
 
 from __future__ import annotations
 
@@ -6,96 +10,129 @@ from proconsul.util.defaults import TOKEN_ANONYMOUS_ID
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
-NO_LEADER = "No cluster leader"
-DEPOSED = f"{NO_LEADER}: this server has just lost its leadership, send the write again"
-"""Consul's agents repeat a write if its error contains `NO_LEADER`."""
-NO_PATH_TO_DATACENTER = "No path to datacenter"
-DC_NOT_AVAILABLE = "Remote DC has no server currently reachable"
-NO_SERVERS = "No known Consul servers"
-OUTCOME_UNKNOWN = "the write may or may not have taken effect"
-NOT_READY_FOR_CONSISTENT_READS = "Not ready to serve consistent reads"
-RATE_LIMITED = "Rate limit reached, try again later"
-RPC_RATE_EXCEEDED = "RPC rate limit exceeded"
-RETRY_ELSEWHERE = "rate limit exceeded, try again later or against a different server"
-RETRY_LATER = (
-    "rate limit exceeded for operation that can only be performed by the leader, try again later"
-)
-QUERY_NOT_FOUND = "Query not found"
-PERMISSION_DENIED = "Permission denied"
-ACL_NOT_FOUND = "ACL not found"
 NOT_BOOTSTRAPPED = (
     "ACL system must be bootstrapped before making any requests that require authorization"
 )
-CONNECT_DISABLED = "Connect must be enabled in order to use this endpoint"
-ACL_DISABLED = "ACL support disabled"
-ACL_ROOT_DENIED = "Cannot resolve root ACL"
 
 
 class DomainError(ProconsulError):
     """An expected error, not a fault. Its text is sent to the client unchanged."""
 
 
-class NoLeaderError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(NO_LEADER)
+class KnownError(ProconsulError):
+    """An error with a fixed `MESSAGE`, which `SEPARATOR` and a detail may follow."""
+
+    MESSAGE, SEPARATOR = "", ": "
+
+    def __init__(self, detail: str | None = None) -> None:
+        super().__init__(self.MESSAGE + ("" if detail is None else self.SEPARATOR + detail))
+
+    @property
+    def detail(self) -> str:
+        """The text after the fixed message."""
+        return str(self).partition(self.MESSAGE + self.SEPARATOR)[2]
+
+    @property
+    def is_bare(self) -> bool:
+        """True if nothing was added to the fixed message, not even by a server that forwarded the call."""
+        return str(self) == self.MESSAGE
 
 
-class DeposedError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(DEPOSED)
+class RefusalError(KnownError, DomainError):
+    """An expected error with a fixed message."""
+
+
+class NoLeaderError(RefusalError):
+    MESSAGE = "No cluster leader"
+
+
+class DeposedError(NoLeaderError):
+    """Consul's agents repeat the write, since they take this for a `NoLeaderError`."""
+
+    MESSAGE = "No cluster leader: this server has just lost its leadership, send the write again"
 
 
 class OutcomeUnknownError(DomainError):
     """A write failed, and it is unknown whether it happened. Check before you repeat it."""
 
+    SUFFIX = "the write may or may not have taken effect"
+
     def __init__(self, cause: str) -> None:
-        super().__init__(f"{cause}; {OUTCOME_UNKNOWN}")
+        super().__init__(f"{cause}; {self.SUFFIX}")
 
 
-class NoPathToDatacenterError(DomainError):
-    """This server does not know the datacenter. `detail` names it and the hop that failed."""
+class NoPathToDatacenterError(RefusalError):
+    """The server does not know the datacenter. The detail names it and the hop that failed."""
 
-    def __init__(self, detail: str = "") -> None:
-        super().__init__(f"{NO_PATH_TO_DATACENTER}: {detail}" if detail else NO_PATH_TO_DATACENTER)
-
-
-class DatacenterNotAvailableError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(DC_NOT_AVAILABLE)
+    MESSAGE = "No path to datacenter"
 
 
-class NoServersError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(NO_SERVERS)
+class DatacenterNotAvailableError(RefusalError):
+    MESSAGE = "Remote DC has no server currently reachable"
 
 
-class NotReadyForConsistentReadsError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(NOT_READY_FOR_CONSISTENT_READS)
+class NoServersError(RefusalError):
+    MESSAGE = "No known Consul servers"
 
 
-class RateExceededError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(RPC_RATE_EXCEEDED)
+class UnknownServerError(RefusalError):
+    MESSAGE, SEPARATOR = "no such server is alive", ""
 
 
-class RetryElsewhereError(DomainError):
+class NotReadyForConsistentReadsError(RefusalError):
+    MESSAGE = "Not ready to serve consistent reads"
+
+
+class UnknownMethodError(KnownError):
+    """The server has no such endpoint. The message is that of Go's net/rpc."""
+
+    MESSAGE, SEPARATOR = "rpc: can't find", " "
+
+
+class IllFormedMethodError(UnknownMethodError):
+    MESSAGE, SEPARATOR = "rpc: service/method request ill-formed", ": "
+
+
+class RateExceededError(RefusalError):
+    MESSAGE = "RPC rate limit exceeded"
+
+
+class RetryElsewhereError(RefusalError):
     """A server got more requests than `limits.request_limits` allows."""
 
-    def __init__(self) -> None:
-        super().__init__(RETRY_ELSEWHERE)
+    MESSAGE = "rate limit exceeded, try again later or against a different server"
 
 
-class RetryLaterError(DomainError):
+class RetryLaterError(RefusalError):
     """The leader got more writes than allowed, which no other server can do."""
 
-    def __init__(self) -> None:
-        super().__init__(RETRY_LATER)
+    MESSAGE = "rate limit exceeded for operation that can only be performed by the leader, try again later"
 
 
-class PermissionDeniedError(DomainError):
-    def __init__(self, cause: str = "") -> None:
-        super().__init__(f"{PERMISSION_DENIED}: {cause}" if cause else PERMISSION_DENIED)
+class RateLimitedError(RefusalError):
+    """The CA got too many requests. Agents then keep their present certificate for a while."""
+
+    MESSAGE = "Rate limit reached, try again later"
+
+
+class OverloadedError(KnownError):
+    """A queue or a budget is full, in any agent on the route. In this agent, it is a `BusyError`."""
+
+    MESSAGE = "the agent is busy with other requests, try again later"
+
+
+class OverBudgetError(KnownError):
+    """A computation took longer than its request may compute."""
+
+    MESSAGE, SEPARATOR = "the request needs more computation than it may use, ask for less", " "
+
+
+class AccessDeniedError(RefusalError):
+    """The token is unknown or lacks a permission."""
+
+
+class PermissionDeniedError(AccessDeniedError):
+    MESSAGE = "Permission denied"
 
 
 class MissingPermissionError(PermissionDeniedError):
@@ -119,31 +156,101 @@ class MissingPermissionError(PermissionDeniedError):
         return PermissionDeniedError(f"{token} {self._lack}")
 
 
-class AclNotFoundError(DomainError):
-    def __init__(self, cause: str = "") -> None:
-        super().__init__(f"{cause}: {ACL_NOT_FOUND}" if cause else ACL_NOT_FOUND)
+class MeshWriteDeniedError(PermissionDeniedError):
+    """A registration needs `mesh:write`. The detail says for what."""
+
+    MESSAGE, SEPARATOR = "Permission denied: Missing mesh:write", " "
 
 
-def is_no_leader(error: BaseException) -> bool:
-    """Returns True for this error, also after an RPC, when only its text is left."""
-    return NO_LEADER in str(error)
+class AclNotFoundError(AccessDeniedError):
+    MESSAGE = "ACL not found"
 
 
-def is_outcome_unknown(error: BaseException) -> bool:
-    """Returns True for this error, also after an RPC, when only its text is left."""
-    return OUTCOME_UNKNOWN in str(error)
+class RootDeniedError(RefusalError):
+    MESSAGE = "Cannot resolve root ACL"
 
 
-def is_no_path_to_datacenter(error: BaseException) -> bool:
-    """Returns True for this error, also after an RPC, when only its text is left."""
-    return NO_PATH_TO_DATACENTER in str(error)
+class BootstrapClosedError(RefusalError):
+    MESSAGE, SEPARATOR = "ACL bootstrap no longer allowed", " "
 
 
-def is_rate_exceeded(error: BaseException) -> bool:
-    """Returns True for this error, also after an RPC, when only its text is left."""
-    return RPC_RATE_EXCEEDED in str(error)
+class EnrolmentRefusedError(RefusalError):
+    """Repeating the request would not help."""
+
+    MESSAGE = "enrolment refused"
 
 
-def is_permission_denied(error: BaseException) -> bool:
-    """Returns True for this error, also after an RPC, when only its text is left."""
-    return PERMISSION_DENIED in str(error)
+class DisabledError(RefusalError):
+    """The datacenter has switched the feature off."""
+
+
+class AclDisabledError(DisabledError):
+    MESSAGE = "ACL support disabled"
+
+
+class ConnectDisabledError(DisabledError):
+    MESSAGE = "Connect must be enabled in order to use this endpoint"
+
+
+class QueryNotFoundError(RefusalError):
+    MESSAGE = "Query not found"
+
+
+class IntentionNotFoundError(RefusalError):
+    MESSAGE = "Intention not found"
+
+
+class UnknownServiceError(RefusalError):
+    MESSAGE, SEPARATOR = "Unknown service", " "
+
+
+class UnknownCheckError(RefusalError):
+    MESSAGE, SEPARATOR = "Unknown check", " "
+
+
+class UnknownKindError(RefusalError):
+    MESSAGE = "invalid config entry kind"
+
+
+class IntentionOperationError(RefusalError):
+    MESSAGE = "Invalid Intention operation"
+
+
+class ProviderStateError(RefusalError):
+    MESSAGE = "CA Provider State is read-only"
+
+
+class RestoreError(RefusalError):
+    """The snapshot may have been restored nevertheless."""
+
+    MESSAGE = "Raft error when restoring snapshot"
+
+
+class LeaderActionsError(RefusalError):
+    """The snapshot is restored, but the leader routines have not started again."""
+
+    MESSAGE = "timed out waiting for re-run of leader actions"
+
+
+class ForeignPrimaryError(KnownError):
+    """The primary is not the cluster from which this datacenter has its data."""
+
+    MESSAGE, SEPARATOR = "another cluster answers as the primary datacenter", " "
+
+    def __init__(self, datacenter: str, reason: str) -> None:
+        super().__init__(f"{datacenter}: {reason}; this datacenter keeps its data")
+
+
+class CannotReportError(DomainError):
+    SUFFIX = "Consul does not make this report"
+
+    def __init__(self, node: str, version: str) -> None:
+        super().__init__(f"{node} runs Consul {version}, and {self.SUFFIX}")
+
+
+class InvalidUuidError(DomainError):
+    """An ID in the request is not a UUID."""
+
+
+class CaNotReadyError(DomainError):
+    """The leader has not set up the mesh's CA yet."""

@@ -15,7 +15,8 @@ from msgspec import Struct
 
 from proconsul.domain.base import encode
 from proconsul.domain.enrolment.invitations import InvitationLine, RedeemRequest
-from proconsul.domain.enrolment.machines import REFUSED, Applicant, Enrolment, EnrolmentRefusedError
+from proconsul.domain.enrolment.machines import Applicant, Enrolment
+from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.server_names import server_name
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
@@ -83,7 +84,7 @@ async def enrol(
         nonlocal may_be_used, in_flight
         may_be_used, in_flight = True, in_flight + 1
         try:
-            enrolment = await _redeem(contact, roots, request)
+            enrolment = await _call(contact, roots, methods.INVITATION_REDEEM, request)
             if not outcome.done():
                 outcome.set_result(enrolment)
         except EnrolmentRefusedError as error:
@@ -140,15 +141,6 @@ async def _fetch_roots(contact: _Contact, pins: Sequence[bytes]) -> tuple[str, .
     if not (roots := pinned_roots(offered, pins)):
         raise TlsUnknownAuthorityError("no pinned root")
     return roots
-
-
-async def _redeem(contact: _Contact, roots: tuple[str, ...], request: RedeemRequest) -> Enrolment:
-    try:
-        return await _call(contact, roots, methods.INVITATION_REDEEM, request)
-    except RemoteError as error:
-        if reason := str(error).partition(REFUSED)[2]:
-            raise EnrolmentRefusedError(reason) from None
-        raise
 
 
 async def _call(

@@ -16,11 +16,10 @@ from proconsul.domain.enrolment.machines import (
     ROLES,
     SERVER,
     Applicant,
-    EnrolmentRefusedError,
     Machine,
     Site,
 )
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.roles import ROLES as DATACENTER_ROLES
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment.provisioning import trusted_roots

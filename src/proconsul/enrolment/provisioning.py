@@ -21,12 +21,11 @@ from proconsul.domain.enrolment.machines import (
     SERVER,
     Applicant,
     Enrolment,
-    EnrolmentRefusedError,
     Machine,
     Site,
     token_kinds,
 )
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.enrolment.tokens import MachineToken, create_tokens, delete_tokens

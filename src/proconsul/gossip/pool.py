@@ -18,6 +18,7 @@ from pathlib import Path
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from proconsul.domain.error_decoder import GossipKeyError, is_error
 from proconsul.gossip.core.memberlist import JoinDone, Keyring, LeaveDone
 from proconsul.gossip.core.serf import (
     Member,
@@ -41,13 +42,7 @@ from proconsul.gossip.pump import Pump
 from proconsul.gossip.relay import EventRelay
 from proconsul.gossip.relay import PoolEvent as PoolEvent  # noqa: PLC0414 - users of the pool need it
 from proconsul.gossip.snapshot_file import SnapshotFile
-from proconsul.gossip.targets import (
-    JoinError,
-    TargetError,
-    is_key_mismatch,
-    parse_target,
-    resolve,
-)
+from proconsul.gossip.targets import JoinError, TargetError, parse_target, resolve
 from proconsul.gossip.transport import GossipTransport
 from proconsul.net.stream import Stream
 from proconsul.runtime.loops import EventLoop
@@ -223,7 +218,7 @@ class GossipPool:
             except TargetError as wrong:
                 failures.append((text, str(wrong)))
         joined, refusals = await self._join_all(places, ignore_old)
-        if not joined and any(is_key_mismatch(reason) for _, reason in refusals):
+        if not joined and any(is_error(reason, GossipKeyError) for _, reason in refusals):
             joined, refusals = await self._join_by_newer_key(places, ignore_old, refusals)
         await self._keys.saved()
         failures += refusals

@@ -9,9 +9,9 @@ from ipaddress import ip_address
 
 from msgspec import Struct
 
+from proconsul.domain.error_decoder import GossipKeyError, is_error
 from proconsul.util.address import Address, is_resolvable
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.memberlist_crypto import NO_KEY_FITS
 
 ADDRESSES_MAX = 64
 """How many addresses of one host name are tried."""
@@ -89,17 +89,7 @@ class JoinError(ProconsulError):
     def __init__(self, failures: Sequence[tuple[str, str]]) -> None:
         count = len(failures)
         lines = "".join(f"\n\t* Failed to join {target}: {reason}" for target, reason in failures)
-        if any(is_key_mismatch(reason) for _, reason in failures):
+        if any(is_error(reason, GossipKeyError) for _, reason in failures):
             lines += f"\n{KEY_MISMATCH_HINT}"
         super().__init__(f"{count} error{'s' * (count != 1)} occurred:{lines}")
         self.failures = tuple(failures)
-
-
-def is_key_mismatch(reason: str) -> bool:
-    """Returns True if the join failed because one side lacks the other's primary gossip key."""
-    return NO_KEY_FITS in reason
-
-
-def is_encryption_mismatch(reason: str) -> bool:
-    """Returns True if the join failed because the keys differ, or because only one side has a key."""
-    return is_key_mismatch(reason) or "remote state is" in reason.lower()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from proconsul.net.buffer import StreamError
 
-_X509_EXPIRED = frozenset({9, 10})
+_X509_NOT_YET_VALID, _X509_EXPIRED = 9, 10
 _X509_SIGNATURE = 7
 _X509_UNKNOWN_CA = frozenset({2, 18, 19, 20, 21, 27})
 
@@ -48,8 +48,20 @@ class TlsUnknownAuthorityError(TlsError):
     """The verifying side does not know the CA that signed the certificate."""
 
 
+class TlsOwnAuthorityError(TlsUnknownAuthorityError):
+    """The peer does not know the CA of our certificate."""
+
+
 class TlsExpiredError(TlsError):
     """A certificate has expired or is not valid yet."""
+
+
+class TlsNotYetValidError(TlsExpiredError):
+    """The peer's certificate is not valid yet."""
+
+
+class TlsOwnExpiredError(TlsExpiredError):
+    """The peer found our certificate expired."""
 
 
 class TlsClientCertificateError(TlsError):
@@ -72,6 +84,10 @@ class TlsProtocolError(TlsError):
     """The peer does not speak TLS, or there is no common version or cipher."""
 
 
+class TlsHandshakeAlertError(TlsProtocolError):
+    """The peer sent the alert `handshake_failure`. In TLS 1.2, it may miss a client certificate."""
+
+
 class TlsTimeoutError(TlsError):
     """The handshake did not end before its deadline."""
 
@@ -80,7 +96,9 @@ def translate(error: ssl.SSLError) -> TlsError:
     """Converts OpenSSL's error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"peer's certificate was refused: {error.verify_message}"
-        if error.verify_code in _X509_EXPIRED:
+        if error.verify_code == _X509_NOT_YET_VALID:
+            return TlsNotYetValidError(text)
+        if error.verify_code == _X509_EXPIRED:
             return TlsExpiredError(text)
         if error.verify_code in _X509_UNKNOWN_CA:
             return TlsUnknownAuthorityError(f"{text} (signed by an unknown CA)")
@@ -94,9 +112,9 @@ def translate(error: ssl.SSLError) -> TlsError:
     if reason in _NO_CLIENT_CERTIFICATE:
         return TlsClientCertificateError("a client certificate is required and was not given")
     if reason in _REMOTE_UNKNOWN_CA:
-        return TlsUnknownAuthorityError("the peer does not know the CA of our certificate")
+        return TlsOwnAuthorityError("the peer does not know the CA of our certificate")
     if reason in _REMOTE_EXPIRED:
-        return TlsExpiredError("the peer found our certificate expired")
+        return TlsOwnExpiredError("the peer found our certificate expired")
     if reason in _REMOTE_REJECTED:
         return TlsClientCertificateError("the peer refused our certificate, or misses one")
     if reason in _NO_ALPN:
@@ -105,4 +123,5 @@ def translate(error: ssl.SSLError) -> TlsError:
         return TlsError("the peer does not serve the name asked for (SNI)")
     if reason in _NOT_TLS:
         return TlsProtocolError("the peer does not speak TLS on this port")
-    return TlsProtocolError(f"TLS failed: {reason.replace('_', ' ').lower()}")
+    kind = TlsHandshakeAlertError if reason == "SSLV3_ALERT_HANDSHAKE_FAILURE" else TlsProtocolError
+    return kind(f"TLS failed: {reason.replace('_', ' ').lower()}")

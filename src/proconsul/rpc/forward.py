@@ -36,7 +36,7 @@ from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Routing
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.budget import ByteBudget
-from proconsul.runtime.clients import BUSY, BusyError, client
+from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder
 from proconsul.runtime.scheduler import budget_s
 from proconsul.runtime.time_limit import TimeLimit, wait_for_event
@@ -485,7 +485,7 @@ class Forwarder:
         # The budget counts queries, and no owner gets more than remain free.
         budget = self._forwarded_queries
         if budget.held(owner) >= budget.limit - budget.total or not budget.try_add(owner, 1):
-            raise BusyError(BUSY)
+            raise BusyError
         try:
             return await send(body)
         finally:

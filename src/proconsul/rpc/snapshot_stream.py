@@ -12,12 +12,13 @@ from contextlib import AsyncExitStack, aclosing
 from typing import Protocol
 
 from proconsul.domain.base import decode, encode
+from proconsul.domain.error_decoder import decode_error
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
-from proconsul.runtime.clients import BusyError, client
+from proconsul.runtime.clients import PoolFullError, client
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, WireError
@@ -121,7 +122,9 @@ class SnapshotRelay:
                 async with asyncio.timeout(SLOT_WAIT_S):
                     await stack.enter_async_context(self._pending.slot())
             except TimeoutError:
-                raise BusyError("other snapshots are being passed on: try again later") from None
+                raise PoolFullError(
+                    "other snapshots are being passed on: try again later"
+                ) from None
             deadline = asyncio.get_running_loop().time() + DIAL_S
             return await call(self._dialer, to, request, body, deadline)
 
@@ -150,7 +153,7 @@ async def call(
         raise
     if response.error:
         await stream.aclose()
-        raise SnapshotFailed(response.error)
+        raise decode_error(response.error, SnapshotFailed)
     held = [rest] if rest else []
 
     async def read() -> bytes:

@@ -15,8 +15,8 @@ from typing_extensions import TypeForm, TypeVar, override
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
+from proconsul.domain.errors import IllFormedMethodError, UnknownMethodError
 from proconsul.domain.options import QueryMeta, QueryOptions
-from proconsul.util.errors import ProconsulError
 
 RequestT = TypeVar("RequestT", default=Any)
 ResponseT = TypeVar("ResponseT", default=Any)
@@ -84,10 +84,6 @@ class Cost(Enum):
 
     def __init__(self, _: str, computing_s: float) -> None:
         self.computing_s = computing_s
-
-
-class UnknownMethod(ProconsulError):
-    """There is no such endpoint. The text is that of Go's net/rpc."""
 
 
 class Empty(GoStruct, frozen=True, gc=False):
@@ -210,15 +206,15 @@ class EndpointTable:
         return self._endpoints.get(method.name) or self.find(method.name)
 
     def find(self, name: str) -> Endpoint:
-        """Returns the endpoint for a name from the wire. Raises `UnknownMethod` with Go's message."""
+        """Returns the endpoint for a name from the wire. Raises `UnknownMethodError` with Go's message."""
         endpoint = self._endpoints.get(name)
         if endpoint is None:
             service, dot, _ = name.rpartition(".")
             if not dot:
-                raise UnknownMethod(f"rpc: service/method request ill-formed: {name}")
+                raise IllFormedMethodError(name)
             if service in self._services:
-                raise UnknownMethod(f"rpc: can't find method {name}")
-            raise UnknownMethod(f"rpc: can't find service {name}")
+                raise UnknownMethodError(f"method {name}")
+            raise UnknownMethodError(f"service {name}")
         return endpoint
 
     def __iter__(self) -> Iterator[Endpoint]:

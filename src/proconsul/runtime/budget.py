@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextvars import ContextVar
 from typing import Any, Generic, TypeVar
 
-from proconsul.runtime.clients import BUSY, BusyError, client
+from proconsul.runtime.clients import BusyError, client
 
 T = TypeVar("T")
 K = TypeVar("K")
@@ -130,7 +130,7 @@ class Account:
             self._owner = owner
         more, is_moderate = size - self.size, size <= MODERATE_BYTES
         if not self._budget.try_add(self._owner, more, is_moderate=is_moderate, held=self.size):
-            raise BusyError(BUSY)
+            raise BusyError
         self.size = size
 
 

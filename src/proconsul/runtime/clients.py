@@ -6,8 +6,8 @@ from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import TypeVar
 
+from proconsul.domain.errors import OverloadedError
 from proconsul.util.defaults import ANONYMOUS_SECRET
-from proconsul.util.errors import ProconsulError
 
 T = TypeVar("T")
 
@@ -15,11 +15,16 @@ client: ContextVar[Hashable] = ContextVar("client", default="")
 """The client of the current request. It is set where requests arrive, and inherited by their tasks."""
 ANONYMOUS = ("", "")
 """All callers without a token, if ACLs are enabled. Together, they count as one client."""
-BUSY = "the agent is busy with other requests, try again later"
 
 
-class BusyError(ProconsulError):
-    """A queue or a budget is full. The caller may try again later."""
+class BusyError(OverloadedError):
+    """A queue or a budget of this agent is full. The caller may try again later."""
+
+
+class PoolFullError(BusyError):
+    """All threads or slots for one purpose are taken. Its message has no fixed part."""
+
+    MESSAGE = SEPARATOR = ""
 
 
 def caller(address: str, token: str, *, acls: bool) -> Hashable:

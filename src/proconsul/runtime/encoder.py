@@ -15,7 +15,7 @@ from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
-from proconsul.runtime.clients import BUSY, BusyError, client
+from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.scheduler import FairSemaphore, queue_steps
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
@@ -101,7 +101,7 @@ class Encoder:
     ) -> asyncio.Task[Chunks]:
         owner, size = client.get(), max(rows * ROW_BYTES, MODERATE_BYTES)
         if not self._rows.try_add(owner, size, is_moderate=size <= MODERATE_BYTES):
-            raise BusyError(BUSY)
+            raise BusyError
 
         def finish(task: asyncio.Task[Chunks]) -> None:
             self._rows.add(owner, -size)
@@ -167,7 +167,7 @@ def _collect(parts: Iterator[bytes], account: Account | None) -> Steps[Chunks]:
             )
         if account is not None:
             if size > ENCODING_BYTES_MAX // 4:
-                raise BusyError(BUSY)
+                raise BusyError
             account.grow_to(size, client.get())
         yield
     return (*chunks, chunk)

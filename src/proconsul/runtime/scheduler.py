@@ -26,8 +26,8 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from typing_extensions import override
 
-from proconsul.runtime.clients import BUSY, BusyError, client
-from proconsul.util.errors import ProconsulError
+from proconsul.domain.errors import OverBudgetError
+from proconsul.runtime.clients import BusyError, client
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -44,15 +44,10 @@ WAITING_MAX, WAITING_OF_CLIENT_MAX = 4096, 1024
 SPINS_MAX = 8
 """After so many iterations with queued work, the thread sleeps for a moment. A loop with short iterations
 takes the GIL back before the consensus thread wakes, and never holds it long enough to be preempted."""
-OVER_BUDGET = "the request needs more computation than it may use, ask for less"
 
 budget_s: ContextVar[float] = ContextVar("budget_s", default=math.inf)
 """The time limit for each computation that begins for the current request."""
 _holds_semaphore: ContextVar[bool] = ContextVar("holds_semaphore", default=False)
-
-
-class OverBudgetError(ProconsulError):
-    """A computation took longer than `budget_s`."""
 
 
 class Scheduler:
@@ -305,7 +300,7 @@ def queue_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]
     )
     if is_full and not internal:
         steps.close()
-        raise BusyError(BUSY)
+        raise BusyError
     return _Computation(scheduler, steps, flow, math.inf if internal else budget_s.get()).result
 
 
@@ -348,7 +343,7 @@ class _Computation(Generic[T]):
     def _run(self) -> None:
         self._scheduler.computations -= 1
         if self._used_s > self._limit_s and not self.result.done():
-            self.result.set_exception(OverBudgetError(f"{OVER_BUDGET} ({self._limit_s:g} s)"))
+            self.result.set_exception(OverBudgetError(f"({self._limit_s:g} s)"))
         if self.result.done():
             self._steps.close()
             return

@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 
 from typing_extensions import override
 
-from proconsul.runtime.clients import BusyError
+from proconsul.runtime.clients import PoolFullError
 from proconsul.runtime.scheduler import FairSemaphore
 
 T = TypeVar("T")
@@ -53,7 +53,7 @@ class WorkerPool(Executor):
         """Queues `call`, which must not raise. Raises `BusyError` beyond `calls_max`."""
         with self._lock:
             if self._in_flight >= self._calls_max:
-                raise BusyError(f"{self._in_flight} earlier calls have not been answered")
+                raise PoolFullError(f"{self._in_flight} earlier calls have not been answered")
             if self._threads <= self._in_flight and self._threads < self._threads_max:
                 threading.Thread(target=self._work, name=self._name, daemon=True).start()
                 self._threads += 1

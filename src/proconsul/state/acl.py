@@ -19,7 +19,7 @@ from proconsul.domain.acl.legacy import ACL, token_of
 from proconsul.domain.base import bytes_of, decode, is_nil
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, each_with_unknown
 from proconsul.domain.log.messages import MessageType
-from proconsul.state.errors import StateError
+from proconsul.state.errors import BootstrapRaceError, StateError
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table
 from proconsul.state.transaction import Transaction
@@ -128,7 +128,7 @@ def _set_first_token(
 ) -> None:
     found = tx.t.index.get(BOOTSTRAP)
     if found is not None and reset_index == 0:
-        raise StateError("ACL bootstrap no longer allowed")
+        raise BootstrapRaceError
     if found is not None and reset_index != found:
         raise StateError("Invalid ACL bootstrap reset index")
     try:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from proconsul.domain.errors import BootstrapClosedError
 from proconsul.util.errors import ProconsulError
 
 
 class StateError(ProconsulError):
     """A command that the state refuses. It changed nothing; every server refuses it alike."""
+
+
+class BootstrapRaceError(BootstrapClosedError, StateError):
+    """Another bootstrap of the ACLs was committed first."""
 
 
 class FsmError(ProconsulError):

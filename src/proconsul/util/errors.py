@@ -16,7 +16,7 @@ class WireError(ProconsulError):
 
 
 class RemoteError(ProconsulError):
-    """Another server executed the call and returned this error message, which stays unchanged."""
+    """Another server executed the call and returned this message. `remote_error` adds its class."""
 
     safe_to_retry = False
 

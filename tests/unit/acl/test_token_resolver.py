@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.acl.remote_rows import Environment, RowCache
-from proconsul.acl.resolver import RootDeniedError, TokenResolver
+from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.domain import errors
@@ -156,7 +156,7 @@ async def test_unknown_and_root_tokens_are_refused() -> None:
     with pytest.raises(errors.AclNotFoundError):
         await world.resolver.resolve("nobody")
     for root in ("allow", "deny", "manage"):
-        with pytest.raises(RootDeniedError, match="Cannot resolve root ACL"):
+        with pytest.raises(errors.RootDeniedError, match="Cannot resolve root ACL"):
             await world.resolver.resolve(root)
 
 
@@ -227,7 +227,7 @@ async def test_async_cache_answers_from_what_is_old_and_asks_behind_it() -> None
 
 async def test_a_client_takes_acls_for_off_while_its_servers_say_so() -> None:
     world = World()
-    world.servers.failure = ProconsulError(errors.ACL_DISABLED)
+    world.servers.failure = ProconsulError(errors.AclDisabledError.MESSAGE)
     assert await world.resolver.resolve("s") is EVERYTHING
     world.servers.failure = None
     assert await world.resolver.resolve("nobody") is EVERYTHING

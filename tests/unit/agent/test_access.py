@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from proconsul.acl.remote_rows import Environment
-from proconsul.acl.resolver import RootDeniedError, TokenResolver
+from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.access import Access
 from proconsul.agent.local_state import LocalState
@@ -202,7 +202,7 @@ async def test_only_members_that_may_be_read_are_shown() -> None:
 
 
 @pytest.mark.parametrize(
-    ("token", "error"), [("none", errors.AclNotFoundError), ("allow", RootDeniedError)]
+    ("token", "error"), [("none", errors.AclNotFoundError), ("allow", errors.RootDeniedError)]
 )
 async def test_tokens_that_are_none(token: str, error: type[Exception]) -> None:
     with pytest.raises(error):

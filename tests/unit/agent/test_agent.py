@@ -30,7 +30,7 @@ from proconsul.domain.catalog.definitions import (
     DefinitionError,
     ServiceDefinition,
 )
-from proconsul.domain.errors import RETRY_ELSEWHERE, RateExceededError, RetryElsewhereError
+from proconsul.domain.errors import RateExceededError, RetryElsewhereError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.rpc import methods
@@ -312,7 +312,7 @@ async def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not(
         assert first.try_rpc(methods.CATALOG_LIST_NODES, request) is None
         with pytest.raises(RetryElsewhereError):
             await first.rpc(methods.CATALOG_LIST_NODES, request)
-        with pytest.raises(ProconsulError, match=RETRY_ELSEWHERE):
+        with pytest.raises(ProconsulError, match=RetryElsewhereError.MESSAGE):
             await second.rpc(methods.CATALOG_LIST_NODES, request)
         assert await server.call(methods.CATALOG_LIST_NODES, request)
 

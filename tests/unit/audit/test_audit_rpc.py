@@ -215,7 +215,7 @@ async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster:
 
 async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster: Cluster) -> None:
     server, write = cluster.first, KVSRequest(op="set", dir_ent=DirEntry(key="a"))
-    # The error quotes this name, which makes the outcome `unknown`.
+    # The error quotes this name, which must not get the event past the limit.
     intruder = replace(applicant("a"), node="leadership lost" + "\1" * 500)
     with patch.multiple(audit_log, TOKENLESS_BYTES_PER_S=0, TOKENLESS_BURST_BYTES=10_000):
         async with audited(server) as path:

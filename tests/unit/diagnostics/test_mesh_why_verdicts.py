@@ -196,7 +196,9 @@ def test_servers_that_hang_are_an_answer(
 
 def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
     mesh.dc1.sidecar("web", to_api(mode="local", destination_type="prepared_query"))
-    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = errors.DomainError(errors.QUERY_NOT_FOUND)
+    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = errors.DomainError(
+        errors.QueryNotFoundError.MESSAGE
+    )
     assert mesh.outcome() == "fails at chain: no-query"
     found = mesh.dc2.call(
         methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="api", connect=True)

@@ -13,11 +13,11 @@ from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries import types as q
-from proconsul.runtime.scheduler import OverBudgetError
 
 NAMES = ("dc1", "dc2", "dc3")
 

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLTokenDeleteRequest
 from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeRequest
-from proconsul.domain.enrolment.machines import Enrolment, EnrolmentRefusedError, SiteRequest
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.enrolment.machines import Enrolment, SiteRequest
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError, PermissionDeniedError
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import invitations, tokens
@@ -147,11 +147,10 @@ async def test_concurrent_machines_share_neither_a_use_nor_a_name(cluster: Clust
         ([enrol(line, applicant(f"web{n}")) for n in range(5)], 2),
         ([enrol(other, applicant("db")) for other in others], 1),
     ):
-        results = [
-            type(result) for result in await asyncio.gather(*attempts, return_exceptions=True)
-        ]
-        assert results.count(Enrolment) == admitted
-        assert results.count(EnrolmentRefusedError) == len(attempts) - admitted
+        results = await asyncio.gather(*attempts, return_exceptions=True)
+        assert sum(isinstance(result, Enrolment) for result in results) == admitted
+        refusals = [result for result in results if isinstance(result, EnrolmentRefusedError)]
+        assert len(refusals) == len(attempts) - admitted
 
 
 async def test_the_same_key_repeats_its_join_but_gets_no_second_name(cluster: Cluster) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from proconsul.domain.enrolment.agent_ca import RevokeRequest
 from proconsul.domain.enrolment.invitations import InviteRequest
-from proconsul.domain.enrolment.machines import EnrolmentRefusedError
+from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.enrolment.agent_ca.signing import ca_state
 from proconsul.enrolment.client import enrol

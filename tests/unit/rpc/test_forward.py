@@ -14,6 +14,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as c
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.federation import states as federation
 from proconsul.domain.kv import types as kv
 from proconsul.net.stream import PeerInfo
@@ -24,14 +25,7 @@ from proconsul.rpc.dialer import Destination, DialStage, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.routing import cross_dc, outages
-from proconsul.rpc.table import (
-    Call,
-    Cost,
-    Endpoint,
-    EndpointTable,
-    Method,
-    UnknownMethod,
-)
+from proconsul.rpc.table import Call, Cost, Endpoint, EndpointTable, Method
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.runtime.scheduler import budget_s
 from proconsul.telemetry.metrics import Metrics
@@ -132,7 +126,7 @@ async def test_malformed_calls_are_the_callers_fault() -> None:
         ("Nothing.Get", "rpc: can't find service Nothing.Get"),
         ("nonsense", "rpc: service/method request ill-formed: nonsense"),
     ):
-        with pytest.raises(UnknownMethod, match=text):
+        with pytest.raises(errors.UnknownMethodError, match=text):
             await forwarder.dispatch(name, b"", PEER)
     with pytest.raises(WireError):
         await forwarder.dispatch("KVS.Get", b"\xc1", PEER)
@@ -215,13 +209,13 @@ async def test_a_leader_answers_once_it_has_applied_what_others_committed(
     ("failure", "write_again", "read_again"),
     [
         (HopError(DialStage.DIAL, "dc1", "refused"), True, True),
-        (RemoteError("No cluster leader"), True, True),
-        (RemoteError("node is not the leader"), True, True),
-        (RemoteError("rpc error making call: leadership transfer in progress"), True, True),
-        (RemoteError("leadership lost while committing log"), False, False),
-        (RemoteError("rpc error making call: EOF"), False, True),
-        (RemoteError("rpc error getting client: failed to get conn: EOF"), True, True),
-        (RemoteError("rpc error: something else"), False, False),
+        (remote_error("No cluster leader"), True, True),
+        (remote_error("node is not the leader"), True, True),
+        (remote_error("rpc error making call: leadership transfer in progress"), True, True),
+        (remote_error("leadership lost while committing log"), False, False),
+        (remote_error("rpc error making call: EOF"), False, True),
+        (remote_error("rpc error getting client: failed to get conn: EOF"), True, True),
+        (remote_error("rpc error: something else"), False, False),
         (LostError(safe=True), True, True),
         (LostError(safe=False), False, True),
         (TimeoutError(), False, True),
@@ -241,7 +235,7 @@ async def test_only_what_cannot_happen_twice_is_repeated(
             with pytest.raises(ProconsulError) as raised:
                 await new_forwarder(server).call(name, request)
             answered = str(failure) == "rpc error: something else"
-            assert errors.is_outcome_unknown(raised.value) is (
+            assert isinstance(raised.value, errors.OutcomeUnknownError) is (
                 name == methods.KVS_APPLY and not answered
             )
             assert str(failure) in str(raised.value)
@@ -356,7 +350,7 @@ async def test_other_datacenters_servers_are_tried_in_turn() -> None:
         await new_forwarder(server).call(methods.KVS_APPLY, WRITE)
     assert len(server.sent) == 1
 
-    server = FakeServer(known={"dc2": servers}, outcomes=[RemoteError("Permission denied")])
+    server = FakeServer(known={"dc2": servers}, outcomes=[remote_error("Permission denied")])
     with pytest.raises(RemoteError):
         await new_forwarder(server).call(methods.KVS_GET, THERE)
     assert not server.failed

@@ -8,9 +8,9 @@ import pytest
 
 from proconsul.domain import errors
 from proconsul.domain.base import encode
+from proconsul.domain.error_decoder import remote_error
 from proconsul.rpc import methods
 from proconsul.rpc.forward import DEPOSED_S
-from proconsul.util.errors import RemoteError
 from tests.unit.rpc.forward_support import (
     HERE,
     LOCAL_WRITE,
@@ -34,7 +34,7 @@ async def test_a_deposed_leader_returns_writes_for_a_while() -> None:
     server.led_by = server_at("successor")
     forwarder.leader_changed()
     for write in (held, forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER)):
-        with pytest.raises(errors.DeposedError, match=errors.NO_LEADER):
+        with pytest.raises(errors.DeposedError, match=errors.NoLeaderError.MESSAGE):
             await write
     assert not server.sent
     assert await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
@@ -48,6 +48,6 @@ async def test_the_sender_repeats_a_returned_write(write: object) -> None:
     server = FakeServer(
         led_by=server_at("s1"),
         known={"dc2": [server_at("s2", "dc2"), server_at("s3", "dc2")]},
-        outcomes=[RemoteError(errors.DEPOSED), encode(True)],
+        outcomes=[remote_error(errors.DeposedError.MESSAGE), encode(True)],
     )
     assert await new_forwarder(server).call(methods.KVS_APPLY, write) is True

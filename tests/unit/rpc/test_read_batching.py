@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from proconsul.domain.error_decoder import remote_error
 from proconsul.rpc import methods
 from proconsul.rpc.read_batching import BATCH_S, ReadBatcher
-from proconsul.util.errors import RemoteError
 
 pytestmark = pytest.mark.virtual_time
 
@@ -120,7 +120,7 @@ async def test_an_error_is_the_response_to_all_who_share_the_request(leader: _Le
     await _settled()
     leader.sent[0].set_result(None)
     await _settled()
-    leader.sent[1].set_exception(RemoteError("Permission denied"))
+    leader.sent[1].set_exception(remote_error("Permission denied"))
     results = await asyncio.gather(first, *others, return_exceptions=True)
     assert [str(result) for result in results[1:]] == ["Permission denied"] * 3
     assert len(leader.sent) == 2

@@ -6,13 +6,13 @@ import logging
 
 import pytest
 
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.rpc import methods
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.errors import RemoteError
 
 READ, WRITE = methods.KVS_GET, methods.KVS_APPLY
 
@@ -86,7 +86,7 @@ async def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> Non
 
 
 def test_a_client_agent_asks_another_server() -> None:
-    error = RemoteError(str(RetryElsewhereError()))
+    error = remote_error(str(RetryElsewhereError()))
     assert may_repeat(WRITE, error)
 
 

@@ -9,12 +9,12 @@ from contextlib import suppress
 
 import pytest
 
+from proconsul.domain.errors import OverBudgetError
 from proconsul.runtime import scheduler
 from proconsul.runtime.clients import BusyError, caller, client
 from proconsul.runtime.scheduler import (
     SLICE_S,
     FairSemaphore,
-    OverBudgetError,
     budget_s,
     checkpoint,
     run_steps,

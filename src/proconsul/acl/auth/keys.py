@@ -18,7 +18,7 @@ from msgspec import Struct
 from proconsul.domain.acl.claims import ALGORITHMS, JwtConfig
 from proconsul.domain.errors import DomainError
 from proconsul.net.http.json_client import RemoteApiError, call_json, split_url, trusting
-from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.clients import BusyError
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 from proconsul.runtime.workers import compute
 
@@ -117,7 +117,7 @@ class RemoteKeys:
     async def fetch(self) -> list[PublicKey]:
         """Returns keys that were requested after this call began. Raises `DomainError`, `BusyError`."""
         if self._waiting >= WAITING_MAX:
-            raise BusyError(f"{BUSY}: {WAITING_MAX} logins wait for the keys of this issuer")
+            raise BusyError(f"{WAITING_MAX} logins wait for the keys of this issuer")
         earlier = self._attempts
         self._waiting += 1
         try:

@@ -15,7 +15,7 @@ from proconsul.domain.acl.bindings import LoginIdentity
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http.json_client import TIMEOUT_S, RemoteApiError, call_json, split_url, trusting
-from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.clients import BusyError
 
 log = logging.getLogger("proconsul.acl")
 
@@ -115,7 +115,7 @@ class KubernetesValidator:
         if read_header(token := token.strip()) is None:
             raise PermissionDeniedError(NOT_A_JWT)
         if self._waiting >= WAITING_MAX:
-            raise BusyError(f"{BUSY}: {WAITING_MAX} logins wait for Kubernetes")
+            raise BusyError(f"{WAITING_MAX} logins wait for Kubernetes")
         self._waiting += 1
         try:
             async with asyncio.timeout(TIMEOUT_S), self._connections:

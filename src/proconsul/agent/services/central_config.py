@@ -18,6 +18,7 @@ from proconsul.agent.services.stored import StoredDefaults
 from proconsul.agent.sync.refusals import is_refusal
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.error_decoder import wrap_error
 from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh.config_entries.resolve import merged, request_for, takes_defaults
 from proconsul.domain.mesh.requests import ServiceConfigRequest
@@ -89,10 +90,10 @@ class CentralConfig:
                 service.is_gateway or service.proxy.destination_service_id or is_refusal(error)
             ):
                 return None  # as in Consul 1.8, it needs no server; its defaults follow later
-            raise ProconsulError(
-                "could not retrieve initial service_defaults config for service "
-                f'"{service_id}": {error}'
-            ) from error
+            failure = (
+                f'could not retrieve initial service_defaults config for service "{service_id}"'
+            )
+            raise wrap_error(failure, error, ProconsulError) from error
         return response
 
     def registered(

@@ -19,7 +19,7 @@ from proconsul.agent.sync.catalog_writer import CatalogWriter, NodeIdentity
 from proconsul.agent.sync.changes import send_changes
 from proconsul.agent.sync.comparison import compare_checks, compare_services
 from proconsul.agent.sync.delivery import Delivery
-from proconsul.agent.sync.refusals import is_blocked, is_refusal
+from proconsul.agent.sync.refusals import is_refusal
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.catalog.types import Node
@@ -153,7 +153,7 @@ class AntiEntropy:
             "failed to sync remote state: %s%s",
             error or "deadline exceeded",
             " (the servers do not know acl.tokens.agent, or not yet)"
-            if errors.ACL_NOT_FOUND in str(error) and self._tokens.agent
+            if isinstance(error, errors.AclNotFoundError) and self._tokens.agent
             else "",
         )
         retry_at = asyncio.get_running_loop().time() + self._backoff.fail()
@@ -186,7 +186,7 @@ class AntiEntropy:
         try:
             await self._compare()
         except ProconsulError as error:
-            if not is_blocked(error):
+            if not isinstance(error, errors.AccessDeniedError):
                 writer.blocked = blocked
                 raise
             for entry in blocked:

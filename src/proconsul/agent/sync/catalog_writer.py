@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import CheckEntry, LocalState, ServiceEntry
-from proconsul.agent.sync.refusals import is_blocked, is_refusal, missing_permission
+from proconsul.agent.sync.refusals import is_refusal, missing_permission
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.base import encode
@@ -85,9 +85,7 @@ class CatalogWriter:
         token = self._tokens.agent
         try:
             await self._caller(methods.CATALOG_REGISTER, self._registration(token))
-        except ProconsulError as error:
-            if not is_blocked(error):
-                raise
+        except errors.AccessDeniedError as error:
             log.warning(
                 "Node info update blocked by ACLs: node=%s (%s)",
                 self.node.node,
@@ -118,8 +116,8 @@ class CatalogWriter:
         which is then sent with the agent's token."""
         try:
             await self._caller(methods.CATALOG_REGISTER, request)
-        except ProconsulError as error:
-            if request.skip_node_update or not errors.is_permission_denied(error):
+        except errors.PermissionDeniedError:
+            if request.skip_node_update:
                 raise
             if not self._state.node_in_sync:
                 await self.send_node()
@@ -130,7 +128,7 @@ class CatalogWriter:
 
     def _postpone(self, error: ProconsulError, *entries: ServiceEntry | CheckEntry) -> None:
         """Do not send these again before the next comparison. `error` says why ACLs block them."""
-        self.has_unknown_token = self.has_unknown_token or errors.ACL_NOT_FOUND in str(error)
+        self.has_unknown_token |= isinstance(error, errors.AclNotFoundError)
         for entry in entries:
             entry.in_sync = True
         self.blocked += entries
@@ -146,9 +144,7 @@ class CatalogWriter:
         )
         try:
             await self._register(request)
-        except ProconsulError as error:
-            if not is_blocked(error):
-                raise
+        except errors.AccessDeniedError as error:
             log.warning(
                 "Service registration blocked by ACLs: service=%s (%s)",
                 service.id,
@@ -194,9 +190,7 @@ class CatalogWriter:
         request = msgspec.structs.replace(self._registration(token), service=owner, check=check)
         try:
             await self._register_check(request)
-        except ProconsulError as error:
-            if not is_blocked(error):
-                raise
+        except errors.AccessDeniedError as error:
             needed = f"{'service' if check.service_id else 'node'}:write"
             log.warning(
                 "Check registration blocked by ACLs: check=%s (%s)",
@@ -213,8 +207,10 @@ class CatalogWriter:
         """Sends the check alone if a server cannot store its service, so that health stays current."""
         try:
             await self._register(request)
+        except errors.AccessDeniedError:
+            raise
         except ProconsulError as error:
-            if is_blocked(error) or not is_refusal(error) or not requirements(request.service):
+            if not is_refusal(error) or not requirements(request.service):
                 raise
         else:
             return
@@ -236,7 +232,7 @@ class CatalogWriter:
         try:
             await self._caller(methods.CATALOG_REGISTER, request)
         except ProconsulError as error:
-            if is_blocked(error):
+            if isinstance(error, errors.AccessDeniedError):
                 await self._withdraw_if_dead(entry)  # noqa: ASYNC120 - a cancelled sync needs no error
             elif not is_refusal(error):  # a refusal means that the service is gone
                 raise
@@ -295,12 +291,11 @@ class CatalogWriter:
                 await self._caller(
                     methods.CATALOG_DEREGISTER, msgspec.structs.replace(request, token=token)
                 )
-            except ProconsulError as error:
-                if is_blocked(error):
-                    denials.append(error)
-                    continue
-                if "Unknown service" not in str(error) and "Unknown check" not in str(error):
-                    raise
+            except errors.AccessDeniedError as error:
+                denials.append(error)
+                continue
+            except (errors.UnknownServiceError, errors.UnknownCheckError):
+                pass
             return True
         log.warning(
             "Deregistration blocked by ACLs: %s (%s; node:write for acl.tokens.agent would do, too)",

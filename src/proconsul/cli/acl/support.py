@@ -95,10 +95,7 @@ def attempt(what: str, work: Callable[[], Any]) -> Any:
 
 def data_source(argument: str) -> str:
     """Returns the file of `@file`, standard input for `-`, or the text itself. Raises CommandError."""
-    try:
-        return load_data(argument).decode("utf-8", "surrogateescape")
-    except CommandError as error:
-        raise CommandError(str(error).removeprefix("Error! ")) from None
+    return load_data(argument, prefix="").decode("utf-8", "surrogateescape")
 
 
 # --- finding rows

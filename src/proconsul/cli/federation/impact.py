@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from proconsul.cli.client import ApiError
 from proconsul.cli.command import connect
 from proconsul.cli.errors import CommandError
 from proconsul.cli.reports import printable
@@ -23,9 +23,8 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
     try:
         report = connect(parsed).get("/v1/internal/federation/impact", {"links": ",".join(links)})
     except CommandError as error:
-        reason = re.sub(
-            r"^Unexpected response code: \d+ \((?:Bad request: )?(.*)\)$", r"\1", str(error)
-        )
+        body = error.body if isinstance(error, ApiError) else ""
+        reason = body.removeprefix("Bad request: ") or str(error)
         return [f"  affected services: not known ({printable(reason)})"]
     return [f"  {printable(line)}" for line in _lines(report)]
 

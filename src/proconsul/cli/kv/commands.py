@@ -25,22 +25,22 @@ def _get(parsed: Parsed) -> int:
     if not key and not (parsed["recurse"] or parsed["keys"]):
         raise CommandError("Error! Missing KEY argument")
     client = connect(parsed)
-    try:
-        return _query(client, key, parsed)
-    except CommandError as error:
-        if str(error).startswith("Error!"):
-            raise
-        raise CommandError(f"Error querying Consul agent: {error}") from None
+    with error_prefix("Error querying Consul agent"):
+        exists = _query(client, key, parsed)
+    if not exists:
+        raise CommandError(f"Error! No key exists at: {key}")
+    return 0
 
 
-def _query(client: Client, key: str, parsed: Parsed) -> int:
+def _query(client: Client, key: str, parsed: Parsed) -> bool:
+    """Prints the result. Returns False if a single key was requested and does not exist."""
     path = f"/v1/kv/{key}"
     if parsed["keys"] and not (parsed["recurse"] and parsed["detailed"]):
         separator = "" if parsed["recurse"] else parsed["separator"]
         query = {"separator": separator} if separator else {}
         for found in client.get_or_none(path, {"keys": "", **query}) or ():
             out(found)
-        return 0
+        return True
     if parsed["recurse"]:
         pairs = client.get_or_none(path, {"recurse": ""}) or []
         for i, pair in enumerate(pairs):
@@ -50,13 +50,13 @@ def _query(client: Client, key: str, parsed: Parsed) -> int:
                     out()
             else:
                 out_bytes(pair["Key"].encode() + b":" + _value(pair, parsed["base64"]))
-        return 0
+        return True
     pairs = client.get_or_none(path)
     if not pairs:
-        raise CommandError(f"Error! No key exists at: {key}")
+        return False
     encoded = parsed["base64"]
     out_bytes(_pretty(pairs[0], encoded) if parsed["detailed"] else _value(pairs[0], encoded))
-    return 0
+    return True
 
 
 def _value(pair: dict[str, Any], encoded: bool) -> bytes:

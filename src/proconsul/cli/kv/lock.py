@@ -58,14 +58,12 @@ class _Runner:
         """Runs the child under the lock. Returns the exit status."""
         self.say("Attempting lock acquisition")
         try:
-            if not lock.acquire():
-                raise CommandError("Shutdown triggered or timeout during lock acquisition")
+            with error_prefix("Lock acquisition failed"):
+                is_held = lock.acquire()
         except KeyboardInterrupt:
-            raise CommandError("Shutdown triggered or timeout during lock acquisition") from None
-        except CommandError as error:
-            if str(error).startswith("Shutdown"):
-                raise
-            raise CommandError(f"Lock acquisition failed: {error}") from None
+            is_held = False
+        if not is_held:
+            raise CommandError("Shutdown triggered or timeout during lock acquisition")
         status = 0
         try:
             lock.watch(self._lose)

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_file, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
+from proconsul.domain.error_decoder import ProtocolConflictError
 
 if TYPE_CHECKING:
     from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 
 _OMITTED = frozenset({"Protocol", "Config", "Routes", "Splits", "Services"})
 """Fields that Consul's client omits if they are empty, although its servers return them."""
-_PROTOCOL_CONFLICTS = ("permit advanced routing", "inconsistent protocols", "listener protocol")
 _PROTOCOL_REMEDY = (
     "Set the Protocol in service-defaults before you write routers, splitters and gateways. To change "
     "it, first remove the service from those entries: `config list -kind KIND` lists them."
@@ -34,10 +34,8 @@ def _write(parsed: Parsed) -> int:
     with error_prefix(f"Error writing config entry {named}"):
         try:
             response = connect(parsed).put("/v1/config", to_json(_view(entry)), query)
-        except CommandError as error:
-            if any(phrase in str(error) for phrase in _PROTOCOL_CONFLICTS):
-                raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
-            raise
+        except ProtocolConflictError as error:
+            raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
     if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")

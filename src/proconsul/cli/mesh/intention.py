@@ -149,10 +149,8 @@ def _get(parsed: Parsed) -> int:
     try:
         row = client.get(*location)
     except ApiError as error:
-        code = f"Unexpected response code: {error.status} ("
-        text = str(error)
-        if text.startswith(code):  # Consul's client has another text for this request only
-            text = f"Unexpected response {error.status}: {text[len(code) : -1]}"
+        # Consul's client has another text for this request only.
+        text = f"Unexpected response {error.status}: {error.body}" if error.status else error
         raise CommandError(f"Error reading the intention: {text}") from None
     except CommandError as error:
         raise CommandError(f"Error reading the intention: {error}") from None

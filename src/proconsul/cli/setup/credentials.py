@@ -16,7 +16,8 @@ from proconsul.cli.setup.texts import Datacenter
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.domain.enrolment.invitations import InvitationLine
-from proconsul.domain.enrolment.machines import Applicant, EnrolmentRefusedError, token_kinds
+from proconsul.domain.enrolment.machines import Applicant, token_kinds
+from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.pki import agent_ca
 

@@ -22,7 +22,8 @@ from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict,
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
 from proconsul.domain.catalog.types import MeshGatewayConfig
-from proconsul.domain.errors import QUERY_NOT_FOUND
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
 from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
@@ -147,7 +148,7 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
         datacenter=hop.datacenter, query_id_or_name=name, connect=True
     )
     found = facts.get(methods.PREPARED_QUERY_EXECUTE, request)
-    if QUERY_NOT_FOUND in found.error:
+    if is_error(found.error, QueryNotFoundError):
         reason = f"There is no prepared query {name}."
         return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
     if found.error:

@@ -15,7 +15,8 @@ from proconsul.diagnostics.explanation.handshake import Handshake
 from proconsul.diagnostics.explanation.report import Hop, shortened
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT
@@ -44,7 +45,7 @@ class Fact(NamedTuple):
     def unknown_hop(self, hop: Hop, permissions: str = CATALOG_PERMISSIONS) -> Hop:
         """Returns the hop that cannot be evaluated without this response, for which `permissions` are
         needed."""
-        if PERMISSION_DENIED in self.error or ACL_NOT_FOUND in self.error:
+        if is_error(self.error, AccessDeniedError):
             return _denied(
                 hop, f"The servers refuse the token: {shortened(self.error)}", permissions
             )

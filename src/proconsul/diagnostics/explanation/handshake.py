@@ -18,6 +18,7 @@ from proconsul.net.tls_errors import (
     TlsClientCertificateError,
     TlsEofError,
     TlsError,
+    TlsHandshakeAlertError,
     TlsProtocolError,
     TlsTimeoutError,
 )
@@ -63,10 +64,10 @@ async def shake_hands(request: Handshake) -> tuple[Reach, str]:
         return Reach.CLOSED, str(error)
     except TlsTimeoutError as error:
         return Reach.NOT_ANSWERED, str(error)
-    except (TlsClientCertificateError, TlsProtocolError) as error:
-        # In TLS 1.2, the proxy ends the handshake for lack of our certificate, after showing its own.
-        if isinstance(error, TlsProtocolError) and "alert handshake failure" not in str(error):
-            return Reach.CLOSED, str(error)
+    except (TlsClientCertificateError, TlsHandshakeAlertError):
+        pass  # in TLS 1.2, the proxy ends the handshake for lack of our certificate, after showing its own
+    except TlsProtocolError as error:
+        return Reach.CLOSED, str(error)
     except TlsError as error:
         return Reach.BAD_CERTIFICATE, str(error).partition(" (")[0]  # the rest is advice for agents
     except StreamError as error:

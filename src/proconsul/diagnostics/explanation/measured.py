@@ -24,11 +24,12 @@ from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.types import CONNECT_PROXY
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.causes import is_denial
 from proconsul.federation.status.faults import clock_skew, look_there, restart_agent
 from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.reports import ProbeReport
@@ -118,7 +119,7 @@ def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
     """Yields the first fault that the servers of `here` find on the route to `there`."""
     found = _probe_report(facts, here)
     if found.error:
-        if is_denial(found.error) or facts.home != here:
+        if is_error(found.error, AccessDeniedError) or facts.home != here:
             yield found.unknown_hop(Hop("probes", here), "operator:read")
         return
     rows = filter(None, map(found.response.status.towards, (there, here)))

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop, shortened
-from proconsul.domain.errors import NO_PATH_TO_DATACENTER
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import SPREAD_S
@@ -39,7 +40,7 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
     request = DCSpecificRequest(datacenter=facts.call.datacenter)
     states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).response
     if (
-        NO_PATH_TO_DATACENTER in error
+        is_error(error, NoPathToDatacenterError)
         and states
         and datacenter not in (states.datacenter_nodes or {})
     ):

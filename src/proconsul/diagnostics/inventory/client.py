@@ -8,12 +8,7 @@ from typing import Any, TypeVar
 
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.base import GoStruct
-from proconsul.domain.errors import (
-    ACL_DISABLED,
-    ACL_NOT_FOUND,
-    CONNECT_DISABLED,
-    is_permission_denied,
-)
+from proconsul.domain.errors import AccessDeniedError, DisabledError, UnknownMethodError
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
@@ -28,7 +23,6 @@ PING_S = 2.0
 RESPONSE_TIMEOUT_S = 15.0
 """The time for a long response, from a datacenter that has answered the ping."""
 FAILURES = (ProconsulError, OSError)
-_DISABLED = (CONNECT_DISABLED, ACL_DISABLED)
 _REMEDIES = {
     "denied": "Use a global token that has the permissions in this datacenter.",
     "unsupported": "This needs servers of proconsul. Those of Consul do not know the RPC.",
@@ -47,9 +41,9 @@ class Gap(GoStruct, frozen=True):
 
 def cause_of(error: Exception) -> str:
     """Returns `denied`, `unsupported` or `unreachable`."""
-    if is_permission_denied(error) or ACL_NOT_FOUND in str(error):
+    if isinstance(error, AccessDeniedError):
         return "denied"
-    return "unsupported" if "rpc: can't find" in str(error) else "unreachable"
+    return "unsupported" if isinstance(error, UnknownMethodError) else "unreachable"
 
 
 class InventoryClient:
@@ -98,7 +92,7 @@ class InventoryClient:
         try:
             return await self.call(method, request)
         except FAILURES as error:
-            if not any(text in str(error) for text in _DISABLED):
+            if not isinstance(error, DisabledError):
                 self._note_failure(
                     getattr(request, method.datacenter_field), f"The {noun} are unknown", error
                 )

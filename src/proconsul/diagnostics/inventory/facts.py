@@ -13,13 +13,13 @@ from proconsul.diagnostics.inventory.client import Gap
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.rules import grant_of
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries.types import PreparedQuery
-from proconsul.runtime.scheduler import OVER_BUDGET, OverBudgetError
 from proconsul.util.gocase import go_lower
 
 InstanceList = list[catalog.CheckServiceNode]
@@ -127,7 +127,7 @@ class Inventory:
         if self._started_s is None:
             self._started_s = time.thread_time()
         if time.thread_time() - self._started_s >= self.budget_s:
-            raise OverBudgetError(f"{OVER_BUDGET} ({self.budget_s:g} s)")
+            raise OverBudgetError(f"({self.budget_s:g} s)")
 
     @property
     def reachable(self) -> list[DatacenterFacts]:

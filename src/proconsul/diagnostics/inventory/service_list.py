@@ -24,7 +24,7 @@ from proconsul.diagnostics.inventory.service_rows import ServiceRow, as_unknown,
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import ServiceDump
-from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
+from proconsul.domain.errors import RetryElsewhereError
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -79,12 +79,12 @@ class ServiceLists:
         return await self._lists[key].get(seen, wait_s)
 
     def _require_capacity(self, authorizer: Authorizer) -> None:
-        refusal = f"{RETRY_ELSEWHERE}: this agent follows the services for"
+        refusal = "this agent follows the services for"
         if len(self._lists) >= LISTS_MAX:
-            raise DomainError(f"{refusal} {LISTS_MAX} tokens")
+            raise RetryElsewhereError(f"{refusal} {LISTS_MAX} tokens")
         unauthorized = sum(not other.service_read_any() for _, other in self._lists)
         if unauthorized >= UNAUTHORIZED_LISTS_MAX and not authorizer.service_read_any():
-            raise DomainError(f"{refusal} {unauthorized} tokens without service:read")
+            raise RetryElsewhereError(f"{refusal} {unauthorized} tokens without service:read")
 
     async def _keep(self, key: tuple[str, Authorizer]) -> None:
         async with TaskScope("service list") as scope:

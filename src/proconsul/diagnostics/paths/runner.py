@@ -13,7 +13,8 @@ from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
-from proconsul.domain.errors import ACL_NOT_FOUND
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview import findings
 from proconsul.federation.status.overview.client import ProbeClient
@@ -134,7 +135,7 @@ class PathTest:
             return hop.works(f"{there} accepts the token of this request.")
         if problem.cause != findings.DENIED:
             return hop.unknown(problem.cause, problem.reason, problem.remedy)
-        conclude = hop.fails if ACL_NOT_FOUND in problem.reason else hop.depends
+        conclude = hop.fails if is_error(problem.reason, AclNotFoundError) else hop.depends
         return conclude(problem.cause, problem.reason, problem.remedy)
 
 

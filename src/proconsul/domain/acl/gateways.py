@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MeshWriteDeniedError, PermissionDeniedError
 
 _SIDECAR = "-sidecar-proxy"
 
@@ -43,7 +43,7 @@ def needs_existing_gateway(service: NodeService, node: str, authorizer: GatewayP
 
 def gateway_denied(name: str) -> PermissionDeniedError:
     """Returns the error for a token that may not register the first mesh gateway with this name."""
-    return PermissionDeniedError(
-        f'Missing mesh:write to register {name} as a mesh gateway. Add mesh = "write" to the '
+    return MeshWriteDeniedError(
+        f'to register {name} as a mesh gateway. Add mesh = "write" to the '
         f"token's policy, or name the service {MESH_GATEWAY}"
     )

@@ -14,7 +14,7 @@ from msgspec import UnsetType
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.types import ConnectProxyConfig, EnvoyExtension
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MeshWriteDeniedError
 
 RawSetting: TypeAlias = tuple[str, object]
 """A name and a value."""
@@ -55,7 +55,7 @@ def authorize_raw_settings(
     approved = list(approved)
     for name, value in wanted:
         if (name, value) not in approved:
-            raise PermissionDeniedError(
-                f"Missing mesh:write to set {name[:64]}, which is raw Envoy configuration. "
+            raise MeshWriteDeniedError(
+                f"to set {name[:64]}, which is raw Envoy configuration. "
                 'Use a token with mesh = "write", or remove the setting'
             )

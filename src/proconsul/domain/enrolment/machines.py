@@ -12,7 +12,7 @@ from collections.abc import Collection
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
 
@@ -33,15 +33,7 @@ POLICY_RULES = {
 }
 """By kind of token. An agent token has a node identity instead of a policy."""
 
-REFUSED = "enrolment refused: "
 NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-
-
-class EnrolmentRefusedError(DomainError):
-    """Repeating the request would not help. The prefix of the message says so across RPC."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(REFUSED + reason)
 
 
 class Applicant(GoStruct, frozen=True, gc=False):

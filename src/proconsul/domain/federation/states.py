@@ -76,11 +76,6 @@ class IndexedFederationStates(QueryMeta, frozen=True, gc=False):
     states: list[FederationState] | None = None
 
 
-CANNOT_REPORT = "Consul does not make this report"
-UNKNOWN_SERVER = "no such server is alive"
-"""Parts of errors that cross RPC as text, and that the asking agent recognises."""
-
-
 class ServerReportRequest(QueryOptions, frozen=True, gc=False):
     """Asks the server `node` of a datacenter, or any of its servers. Consul does not have this request."""
 

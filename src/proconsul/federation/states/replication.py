@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec import Struct
 
+from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
     FEDERATION_UPSERT,
@@ -20,7 +21,6 @@ from proconsul.domain.federation.states import (
     FederationStateRequest,
 )
 from proconsul.server.replication.replicator import (
-    ForeignPrimaryError,
     RateLimits,
     ReplicationSource,
     Replicator,

@@ -13,18 +13,10 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from proconsul.domain.errors import ACL_NOT_FOUND, NO_LEADER, PERMISSION_DENIED
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AccessDeniedError, AclNotFoundError, NoLeaderError
+from proconsul.net import tls_errors as tls
 from proconsul.net.tcp import ConnectError
-from proconsul.net.tls_errors import (
-    TlsAlpnError,
-    TlsClientCertificateError,
-    TlsEofError,
-    TlsError,
-    TlsExpiredError,
-    TlsNameError,
-    TlsTimeoutError,
-    TlsUnknownAuthorityError,
-)
 from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.server.replication.replicator import TOKEN_RULES
@@ -96,6 +88,36 @@ _PARTS = {
     Cause.CLOCK_SKEW: "clock",
 }
 """The part that is at fault, where the hop would mislead: a dead remote gateway is noticed at the hop SNI."""
+_ONE_CA = (
+    "all datacenters need certificates of one CA: compare `ca_file` and `cert_file` on both sides"
+)
+_TLS_CAUSES: dict[type[tls.TlsError], tuple[Cause, str]] = {
+    tls.TlsUnknownAuthorityError: (Cause.UNKNOWN_AUTHORITY, _ONE_CA),
+    tls.TlsOwnAuthorityError: (Cause.OUR_AUTHORITY_UNKNOWN, _ONE_CA),
+    tls.TlsExpiredError: (
+        Cause.EXPIRED,
+        "renew that server's certificate; if it is not expired, the clock here is wrong",
+    ),
+    tls.TlsNotYetValidError: (
+        Cause.NOT_YET_VALID,
+        "the clock of one of the two hosts is wrong: compare them",
+    ),
+    tls.TlsOwnExpiredError: (
+        Cause.OUR_CERTIFICATE_EXPIRED,
+        "renew `cert_file` here, or correct the clock of the other host",
+    ),
+    tls.TlsClientCertificateError: (
+        Cause.OUR_CERTIFICATE_REFUSED,
+        "check `cert_file` here: the other side wants a certificate of its CA, "
+        "valid by its clock, and good for client authentication",
+    ),
+    tls.TlsAlpnError: (
+        Cause.NO_COMMON_PROTOCOL,
+        "the peer is not a server of a federation through mesh gateways: check its version, "
+        "and set `connect.enable_mesh_gateway_wan_federation` there",
+    ),
+}
+"""The cause and the remedy of each error that needs no further probes."""
 
 
 class Failure(Struct, frozen=True):
@@ -156,9 +178,8 @@ def failure_of(error: BaseException) -> Failure:
     gateway = hop_error.gateway if hop_error is not None else ""
     hop = hop_error.hop if hop_error is not None else DialStage.RPC
     reason = hop_error.reason if hop_error is not None else str(error)
-    tls = next((e for e in chain(error) if isinstance(e, TlsError)), None)
-    if tls is not None:
-        return _of_tls(tls, hop, reason, gateway)
+    if handshake := next((e for e in chain(error) if isinstance(e, tls.TlsError)), None):
+        return _of_tls(handshake, hop, reason, gateway)
     connect = next((e for e in chain(error) if isinstance(e, ConnectError)), None)
     if connect is not None:
         return _of_connect(connect, reason, gateway)
@@ -191,82 +212,21 @@ def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
     )
 
 
-def _of_tls(error: TlsError, hop: DialStage, reason: str, gateway: str) -> Failure:
-    message = str(error)
+def _of_tls(error: tls.TlsError, hop: DialStage, reason: str, gateway: str) -> Failure:
+    if isinstance(error, tls.TlsNameError):
+        remedy = f"issue that server a certificate with the name {error.needed!r}"
+        names = error.needed, error.offered
+        return Failure(DialStage.TLS, Cause.MISSING_NAME, reason, remedy, gateway, *names)
+    if type(error) in _TLS_CAUSES:
+        cause, remedy = _TLS_CAUSES[type(error)]
+        hop = DialStage.ALPN if cause is Cause.NO_COMMON_PROTOCOL else DialStage.TLS
+        return Failure(hop, cause, reason, remedy, gateway)
     # The peer may reject our certificate after the handshake. The hop is still TLS, not RPC.
     hop = DialStage.TLS if hop is DialStage.RPC else hop
-    match error:
-        case TlsNameError():
-            return Failure(
-                DialStage.TLS,
-                Cause.MISSING_NAME,
-                reason,
-                f"issue that server a certificate with the name {error.needed!r}",
-                gateway,
-                error.needed,
-                error.offered,
-            )
-        case TlsExpiredError():
-            return _expired(message, reason, gateway)
-        case TlsUnknownAuthorityError():
-            ours = "does not know the CA of our certificate" in message
-            return Failure(
-                DialStage.TLS,
-                Cause.OUR_AUTHORITY_UNKNOWN if ours else Cause.UNKNOWN_AUTHORITY,
-                reason,
-                "all datacenters need certificates of one CA: compare `ca_file` and `cert_file` "
-                "on both sides",
-                gateway,
-            )
-        case TlsClientCertificateError():
-            return Failure(
-                DialStage.TLS,
-                Cause.OUR_CERTIFICATE_REFUSED,
-                reason,
-                "check `cert_file` here: the other side wants a certificate of its CA, "
-                "valid by its clock, and good for client authentication",
-                gateway,
-            )
-        case TlsAlpnError():
-            return Failure(
-                DialStage.ALPN,
-                Cause.NO_COMMON_PROTOCOL,
-                reason,
-                "the peer is not a server of a federation through mesh gateways: check its version, "
-                "and set `connect.enable_mesh_gateway_wan_federation` there",
-                gateway,
-            )
-        case TlsEofError() | TlsTimeoutError():
-            timed_out = isinstance(error, TlsTimeoutError)
-            return Failure(hop, Cause.BEYOND_GATEWAY, reason, "", gateway, timed_out=timed_out)
-        case _:
-            return Failure(
-                hop, Cause.NOT_TLS, reason, "check that a mesh gateway listens there", gateway
-            )
-
-
-def _expired(message: str, reason: str, gateway: str) -> Failure:
-    if "our certificate" in message:
-        cause, remedy = (
-            Cause.OUR_CERTIFICATE_EXPIRED,
-            "renew `cert_file` here, or correct the clock of the other host",
-        )
-    elif "not yet valid" in message:
-        cause, remedy = (
-            Cause.NOT_YET_VALID,
-            "the clock of one of the two hosts is wrong: compare them",
-        )
-    else:
-        cause, remedy = (
-            Cause.EXPIRED,
-            "renew that server's certificate; if it is not expired, the clock here is wrong",
-        )
-    return Failure(DialStage.TLS, cause, reason, remedy, gateway)
-
-
-def is_denial(reason: str) -> bool:
-    """Returns True if Consul's error means that a token is unknown or lacks a permission."""
-    return PERMISSION_DENIED in reason or ACL_NOT_FOUND in reason
+    if isinstance(error, tls.TlsEofError | tls.TlsTimeoutError):
+        timed_out = isinstance(error, tls.TlsTimeoutError)
+        return Failure(hop, Cause.BEYOND_GATEWAY, reason, "", gateway, timed_out=timed_out)
+    return Failure(hop, Cause.NOT_TLS, reason, "check that a mesh gateway listens there", gateway)
 
 
 def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
@@ -275,7 +235,7 @@ def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool
     if not has_token:
         problem = "no replication token is set here"
         remedy = f"set acl.tokens.replication on this datacenter's servers to {wanted}"
-    elif ACL_NOT_FOUND in reason:
+    elif is_error(reason, AclNotFoundError):
         problem = f"{primary} does not know the replication token that is set here"
         remedy = f"correct acl.tokens.replication on this datacenter's servers: {wanted}"
     else:
@@ -295,16 +255,16 @@ def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool
 
 
 def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> Failure:
-    if is_denial(reason):
+    if isinstance(error, AccessDeniedError):
         remedy = (
             "correct this server's replication token (`acl.tokens.replication`), which the primary does "
             f"not know: a token with {TOKEN_RULES} there"
-            if ACL_NOT_FOUND in reason
+            if isinstance(error, AclNotFoundError)
             else "give this server a replication token (`acl.tokens.replication`) with "
             f"{TOKEN_RULES} in the primary datacenter"
         )
         return Failure(DialStage.ACL, Cause.ACL, reason, remedy, gateway)
-    if NO_LEADER in reason:
+    if isinstance(error, NoLeaderError):
         return Failure(
             DialStage.RPC,
             Cause.NO_LEADER,

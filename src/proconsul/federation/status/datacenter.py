@@ -13,17 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from proconsul.domain.errors import NO_LEADER
+from proconsul.domain.error_decoder import GossipEncryptionError, is_error
+from proconsul.domain.errors import AccessDeniedError, NoLeaderError
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.federation.status import faults
-from proconsul.federation.status.causes import (
-    Cause,
-    Failure,
-    denied,
-    failure_of,
-    is_denial,
-    is_silent,
-)
+from proconsul.federation.status.causes import Cause, Failure, denied, failure_of, is_silent
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
@@ -33,11 +27,9 @@ from proconsul.federation.status.diagnosis import (
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
 from proconsul.federation.status.rows import state_json, unusable_json
 from proconsul.federation.transport.locator import Gateway, GatewaySource
-from proconsul.gossip.targets import is_encryption_mismatch
 from proconsul.rpc.dialer import Destination, DialStage
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.address import host_port
-from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.federation.status.collector import StatusServer, WanServer
@@ -107,7 +99,11 @@ class DatacenterStatus:
         read = (await self._prober.timed(ask))[1].failure
         if read is not None and read.cause is Cause.ACL:
             return refusal("read", read.reason)
-        return refusal("write", error) if is_denial(error := server.publishing_error) else None
+        return (
+            refusal("write", error)
+            if is_error(error := server.publishing_error, AccessDeniedError)
+            else None
+        )
 
     async def report(self, home: DatacenterStatus) -> dict[str, Any]:
         """Returns the row, after the probes that depend on the first results."""
@@ -253,7 +249,7 @@ class DatacenterStatus:
         server, failure = self._server, self._whole_route.failure
         if failure is None and self._leader:
             return None
-        failure = failure or failure_of(ProconsulError(NO_LEADER))
+        failure = failure or failure_of(NoLeaderError())
         down = [m.node for m, o in zip(self._members, self._servers, strict=True) if not o.is_ok]
         if failure.cause is Cause.NO_LEADER and down:
             return replace(
@@ -261,7 +257,7 @@ class DatacenterStatus:
             )
         if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
             return failure
-        if is_encryption_mismatch(join_error := server.join_error(self._name)):
+        if is_error(join_error := server.join_error(self._name), GossipEncryptionError):
             return faults.gossip_keys_differ(
                 server.datacenter, self._name, server.primary_datacenter
             )

@@ -13,10 +13,8 @@ from functools import partial
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import CannotReportError, PermissionDeniedError, UnknownServerError
 from proconsul.domain.federation.states import (
-    CANNOT_REPORT,
-    UNKNOWN_SERVER,
     DialBackRequest,
     ServerClock,
     ServerReport,
@@ -62,7 +60,7 @@ class ReportRelay:
         if request.datacenter == here and request.node in {"", node}:
             return await own
         if request.forwarded:
-            raise DomainError(f"{UNKNOWN_SERVER}: {node} in {here} now has its address")
+            raise UnknownServerError(f": {node} in {here} now has its address")
         deadline = asyncio.get_running_loop().time() + STATUS_S + 1
         *first, last = self._candidates(request)
         for server in first:
@@ -79,10 +77,10 @@ class ReportRelay:
         known = self._router.servers(request.datacenter)
         named = [server for server in known if request.node in {"", server.node}]
         if not named:
-            raise DomainError(f"{UNKNOWN_SERVER} in {request.datacenter}")
+            raise UnknownServerError(f" in {request.datacenter}")
         reporting = [server.destination for server in named if server.has(Capability.REPORTS)]
         if not reporting:
-            raise DomainError(f"{named[0].node} runs Consul {named[0].build}, and {CANNOT_REPORT}")
+            raise CannotReportError(named[0].node, named[0].build)
         return reporting[:CROSS_DC_SERVERS_MAX]
 
     async def _ask(

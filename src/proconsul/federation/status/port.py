@@ -14,6 +14,7 @@ from proconsul.cluster.rate import Signal
 from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.federation.states import (
     FederationState,
     FederationStateQuery,
@@ -25,7 +26,6 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.states.replication import federation_state_replicator
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.gateway_federation import Federation
-from proconsul.gossip.targets import is_encryption_mismatch
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -189,7 +189,7 @@ class FederationPort:
         from proconsul.federation.status.causes import Cause
         from proconsul.federation.status.collector import dial_back
 
-        if is_encryption_mismatch(self.join_error(datacenter)):
+        if is_error(self.join_error(datacenter), GossipEncryptionError):
             return Cause.GOSSIP_KEY.value
         wan, key = self._gossip.wan, (datacenter, node)
         if wan is None or wan.member(f"{node}.{datacenter}") is None:

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 from msgspec import to_builtins
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.following import RETRY_S, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.rpc import methods
 from proconsul.server.replication.fingerprint import gather_in_order
-from proconsul.server.replication.replicator import FOREIGN_PRIMARY, remedy_for
+from proconsul.server.replication.replicator import remedy_for
 from proconsul.server.subsystem import replicators_of
 from proconsul.util.errors import ProconsulError
 
@@ -57,7 +59,9 @@ async def _problems(server: Server, token: str) -> list[dict[str, Any]] | None:
             return [{"Kinds": sorted(loops), "Reason": reason, "Remedy": "run this on the leader"}]
     kinds: dict[str, list[str]] = {}
     # Other errors, such as an unknown token, are only consequences of a foreign primary.
-    foreign = next((reason for reason in reasons.values() if FOREIGN_PRIMARY in reason), "")
+    foreign = next(
+        (reason for reason in reasons.values() if is_error(reason, ForeignPrimaryError)), ""
+    )
     for kind in sorted(reasons):
         kinds.setdefault(foreign or reasons[kind], []).append(kind)
     return [

@@ -6,19 +6,19 @@ from collections.abc import Sequence
 from typing import Any
 
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, CheckServiceNode
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.federation.states import FederationState, usable
 from proconsul.federation.status.causes import Cause, failure_of
 from proconsul.federation.transport.locator import Gateway
 from proconsul.server.replication.replicator import ReplicationStatus
 from proconsul.util.clock import rfc3339
-from proconsul.util.errors import ProconsulError
 
 
 def replication_json(status: ReplicationStatus | None) -> dict[str, Any] | None:
     """Returns None in the primary. Only a leader replicates; on other servers `Running` is false."""
     if status is None:
         return None
-    failure = failure_of(ProconsulError(status.last_error)) if status.last_error else None
+    failure = failure_of(remote_error(status.last_error)) if status.last_error else None
     return {
         "Running": status.running,
         "LastSuccess": rfc3339(status.last_success),

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.errors import is_no_path_to_datacenter
+from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.interfaces.dns.addresses import is_healthy
 from proconsul.interfaces.dns.lookups import Lookups, MustWait
 from proconsul.interfaces.dns.questions import ServiceQuestion
@@ -49,7 +49,7 @@ async def nearest_instances(
             async with asyncio.timeout_at(deadline):
                 rows = (await lookups.service(lookup, needs_server=True)).nodes
         except (ProconsulError, TimeoutError) as error:
-            if not is_no_path_to_datacenter(error):
+            if not isinstance(error, NoPathToDatacenterError):
                 failures.append(f"{datacenter}: {str(error) or 'no response in time'}")
             return None
         lookups.searched.add(datacenter)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.agent.agent import Agent
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import QUERY_NOT_FOUND, is_no_path_to_datacenter
+from proconsul.domain.errors import NoPathToDatacenterError, QueryNotFoundError
 from proconsul.domain.queries.types import (
     IndexedPreparedQueries,
     PreparedQueryExecuteRequest,
@@ -275,6 +275,6 @@ class Lookups:
 
 def rcode_of(error: Exception) -> int:
     """Returns the code with which a failed RPC is answered (`computeRCode`)."""
-    if is_no_path_to_datacenter(error) or QUERY_NOT_FOUND in str(error):
+    if isinstance(error, NoPathToDatacenterError | QueryNotFoundError):
         return dns.NXDOMAIN
     return dns.SERVFAIL

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -28,7 +29,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util import unsupported
-from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
@@ -86,9 +86,7 @@ async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> R
     options.pop("filter", None)
     try:
         out = await api.agent.rpc(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind, **options))
-    except ProconsulError as error:
-        if "invalid config entry kind" not in str(error):
-            raise
+    except UnknownKindError:
         if name is None:  # this version of Consul cannot store the kind
             return await empty_list(api, req)
         out = IndexedConfigEntries()

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.errors import ProviderStateError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
@@ -24,9 +25,6 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.mesh.connect import AuthorizeRequestError
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.util.errors import ProconsulError
-
-STATE_READ_ONLY = "CA Provider State is read-only"
 
 
 class ConnectAuthorizeRequest(GoStruct, frozen=True, gc=False):
@@ -98,8 +96,8 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
     )
     try:
         await api.agent.rpc(methods.CONNECT_CA_CONFIGURATION_SET, request)
-    except ProconsulError as error:
-        if str(error) == STATE_READ_ONLY:
+    except ProviderStateError as error:
+        if error.is_bare:  # as in Consul
             raise bad_request(
                 "Bad request: Provider State is read-only. It must be omitted or identical to the "
                 "current value"

@@ -5,20 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
+from proconsul.domain import errors
 from proconsul.domain.catalog.definitions import UnknownIdError
-from proconsul.domain.errors import (
-    ACL_NOT_FOUND,
-    PERMISSION_DENIED,
-    RATE_LIMITED,
-    RETRY_ELSEWHERE,
-    RETRY_LATER,
-    RPC_RATE_EXCEEDED,
-    is_outcome_unknown,
-)
 from proconsul.domain.golang.parse import GoDecodeError
-from proconsul.runtime.clients import BUSY
-from proconsul.runtime.scheduler import OVER_BUDGET
+from proconsul.runtime.clients import PoolFullError
 from proconsul.util.errors import ProconsulError
+
+_STATUSES = {
+    UnknownIdError: 404,
+    errors.AccessDeniedError: 403,
+    errors.RetryElsewhereError: 429,
+    errors.OverBudgetError: 429,
+    errors.OutcomeUnknownError: 500,  # a 503 would invite the client to repeat the write
+    PoolFullError: 500,
+    errors.OverloadedError: 503,
+    errors.RetryLaterError: 503,
+}
+"""The first class that an error has decides its status."""
 
 
 class HttpError(ProconsulError):
@@ -52,20 +55,12 @@ def method_not_allowed(method: str, allowed: Iterable[str]) -> HttpError:
 
 
 def translate(error: Exception) -> HttpError:
-    """Returns the HTTP form of an error that a handler raised. RPC carries only its message."""
+    """Returns the HTTP form of an error that a handler raised."""
     if isinstance(error, HttpError):
         return error
-    text = str(error)
-    if isinstance(error, UnknownIdError):
-        return HttpError(404, text)
-    if PERMISSION_DENIED in text or ACL_NOT_FOUND in text:
-        return HttpError(403, text)
-    if RPC_RATE_EXCEEDED in text:
+    if isinstance(error, errors.RateExceededError):
         return HttpError(429, "")
-    if text == RATE_LIMITED:
-        return HttpError(429, text)
-    if RETRY_ELSEWHERE in text or OVER_BUDGET in text:
-        return HttpError(429, text)
-    if (BUSY in text or RETRY_LATER in text) and not is_outcome_unknown(error):
-        return HttpError(503, text)
-    return HttpError(500, text)
+    if isinstance(error, errors.RateLimitedError) and error.is_bare:
+        return HttpError(429, str(error))
+    status = next((status for kind, status in _STATUSES.items() if isinstance(error, kind)), 500)
+    return HttpError(status, str(error))

@@ -8,7 +8,12 @@ from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import PERMISSION_DENIED
+from proconsul.domain.errors import (
+    IntentionNotFoundError,
+    IntentionOperationError,
+    InvalidUuidError,
+    PermissionDeniedError,
+)
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQUEST
@@ -22,13 +27,11 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import INTENTION_MATCH
 from proconsul.rpc import methods
-from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.unsupported import explain_field, names_other_tenant
 
 _NOT_SET = {"hash": ".Hash", "createdat": ".CreatedAt", "updatedat": ".UpdatedAt"}
 """Fields that a request may contain as text, but that have no effect."""
-_NOT_FOUND = "Intention not found"
 
 
 def view(row: ixn.Intention) -> dict[str, Any]:
@@ -103,13 +106,12 @@ async def intention(api: HttpApi, req: ApiRequest) -> Response:
     request = m.IntentionQueryRequest(intention_id=req.rest, **query_options(req, api.config))
     try:
         out = await api.agent.rpc(methods.INTENTION_GET, request)
-    except ProconsulError as error:
-        text = str(error)
-        if text == _NOT_FOUND:
-            raise HttpError(404, text) from None
-        if "UUID" in text:
-            raise bad_request(f"Bad request: {text}") from None
-        raise
+    except IntentionNotFoundError as error:
+        if not error.is_bare:  # as in Consul
+            raise
+        raise HttpError(404, str(error)) from None
+    except InvalidUuidError as error:
+        raise bad_request(f"Bad request: {error}") from None
     if not out.intentions:
         raise HttpError(404)
     return api.json(req, view(out.intentions[0]))
@@ -136,7 +138,7 @@ async def exact(api: HttpApi, req: ApiRequest) -> Response:
             )
         return api.json(req, True)
     if found is None:
-        raise HttpError(404, _NOT_FOUND)
+        raise HttpError(404, IntentionNotFoundError.MESSAGE)
     return api.json(req, view(found))
 
 
@@ -158,9 +160,7 @@ async def _upsert(
     )
     try:
         await _apply(api, req, ixn.UPSERT, row)
-    except ProconsulError as error:
-        if "Invalid Intention operation" not in str(error):
-            raise
+    except IntentionOperationError:
         found = await _find(api, req, source, to)
         op, known_id = (ixn.UPDATE, found.id) if found else (ixn.CREATE, "")
         await _apply(api, req, op, replace(row, id=known_id))
@@ -256,10 +256,8 @@ async def _is_denied_here(
     request = replace(m.IntentionQueryRequest(match=query, **options), min_query_index=0)
     try:
         out = await api.agent.rpc(methods.INTENTION_MATCH, request)
-    except ProconsulError as error:
-        if PERMISSION_DENIED in str(error):  # a check needs only `service:read`
-            return False
-        raise
+    except PermissionDeniedError:  # a check needs only `service:read`
+        return False
     for row in (out.matches or [None])[0] or ():
         if (is_allowed := ixn.decides(row, source.namespace, source.name)) is not None:
             return not is_allowed

@@ -7,7 +7,7 @@ from urllib.parse import quote_plus, unquote
 
 import msgspec
 
-from proconsul.domain.errors import is_permission_denied
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv.types import (
     KV_CAS,
     KV_DELETE,
@@ -38,7 +38,6 @@ from proconsul.interfaces.http.responses import redirect
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.encoder import SHORT_BYTES
-from proconsul.util.errors import ProconsulError
 
 # Clients may store anything as a value: no browser may show it as if it were a page of this agent.
 _RAW_HEAD = (
@@ -113,9 +112,7 @@ async def _get_or_redirect(api: HttpApi, req: ApiRequest, options: dict[str, Any
         else:
             key_request = KeyRequest(key=req.rest, **without_wait)
             exists = bool((await api.agent.rpc(methods.KVS_GET, key_request)).entries)
-    except ProconsulError as error:
-        if not is_permission_denied(error):
-            raise
+    except PermissionDeniedError:
         exists = False
     if exists:
         return await complete(_read(api, req, options))

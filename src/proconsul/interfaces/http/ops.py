@@ -13,7 +13,7 @@ from proconsul.agent.events import VERSION_MAX, FiredEvent, ReceivedEvent, check
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import ACL_NOT_FOUND
+from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.operator.types import EventFireRequest, KeyringRequest, KeyringResponse
 from proconsul.interfaces.http.api import HttpApi
@@ -25,7 +25,6 @@ from proconsul.interfaces.http.responses import filtered_head
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.time_limit import wait_for_event
-from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
 KEYRING_METHODS = ("GET", "POST", "PUT", "DELETE")
@@ -123,10 +122,8 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
     )
     try:
         await api.agent.rpc(methods.INTERNAL_EVENT_FIRE, request)
-    except ProconsulError as error:
-        if ACL_NOT_FOUND in str(error):
-            raise HttpError(500, str(error)) from None  # Consul does not answer 403 here
-        raise
+    except AclNotFoundError as error:
+        raise HttpError(500, str(error)) from None  # Consul does not answer 403 here
     return api.json(req, _event(ReceivedEvent(event, 0)))
 
 

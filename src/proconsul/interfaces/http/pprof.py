@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.domain.errors import ACL_DISABLED
+from proconsul.domain.errors import AclDisabledError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.query import ApiRequest
@@ -13,7 +13,7 @@ from proconsul.net.http import Response
 async def pprof(api: HttpApi, req: ApiRequest) -> Response:
     """GET /debug/pprof/:what needs `enable_debug` or ACLs, and the permission `operator:read`."""
     if not api.config.enable_debug and not api.config.acls_enabled:
-        return text_response(401, ACL_DISABLED)
+        return text_response(401, AclDisabledError.MESSAGE)
     if not (await api.agent.access.authorizer(api.token(req))).operator_read():
         raise HttpError(403)
     return await api.profiler.serve(req.rest, req.first)

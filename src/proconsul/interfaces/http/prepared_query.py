@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import QUERY_NOT_FOUND
+from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.domain.queries import types as q
@@ -24,7 +24,6 @@ from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import PREPARED_QUERY
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
-from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
 _INTEGER = re.compile(r"[+-]?\d{1,18}")
@@ -127,10 +126,8 @@ async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
 async def _query(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT) -> ResultT:
     try:
         return await api.within_max_stale(method, request, await api.agent.rpc(method, request))
-    except ProconsulError as error:
-        if QUERY_NOT_FOUND in str(error):
-            raise HttpError(404, str(error)) from None
-        raise
+    except QueryNotFoundError as error:
+        raise HttpError(404, str(error)) from None
 
 
 def _request(api: HttpApi, req: ApiRequest, name: str) -> q.PreparedQueryExecuteRequest:

@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec import Raw, to_builtins
 
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.promotion import (
     MANUAL_PROCEDURE,
     Conflict,
@@ -19,7 +20,6 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.util.errors import RemoteError
 
 
 async def promote(api: HttpApi, req: ApiRequest) -> Response:
@@ -32,9 +32,7 @@ async def promote(api: HttpApi, req: ApiRequest) -> Response:
     request = PromoteRequest(target=target, force=force, dry_run=dry_run, token=api.token(req))
     try:
         plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
-    except RemoteError as error:
-        if "rpc: can't find" not in str(error):
-            raise
+    except UnknownMethodError:
         refusal = f"a server runs HashiCorp Consul or an older proconsul: {MANUAL_PROCEDURE}"
         plan = PromotionPlan(api.config.primary_datacenter(), target, refusals=(refusal,))
     if plan.refusals and not dry_run:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import is_no_leader
+from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
 from proconsul.domain.options import (
     DCSpecificRequest,
@@ -33,7 +33,6 @@ from proconsul.rpc.blocking import BlockingLimits, wait_s
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import load
-from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 EXTERNAL_SOURCE = "external-source"
@@ -132,8 +131,8 @@ async def query_any_server(
     """Makes the call, and repeats it as a stale read if there is no leader."""
     try:
         return await api.agent.rpc(method, request)
-    except ProconsulError as error:
-        if not is_no_leader(error) or request.allow_stale:
+    except NoLeaderError:
+        if request.allow_stale:
             raise
         return await api.agent.rpc(method, replace(request, allow_stale=True))
 

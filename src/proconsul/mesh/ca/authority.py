@@ -21,7 +21,14 @@ from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault
 from proconsul.mesh.ca.limits import SigningLimits
 from proconsul.mesh.ca.primary import ensure_root
-from proconsul.mesh.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider, cross_signed
+from proconsul.mesh.ca.provider import (
+    NO_PROVIDER,
+    PROVIDER,
+    CaError,
+    CaProvider,
+    UninitializedCaError,
+    cross_signed,
+)
 from proconsul.mesh.ca.rotation import reconfigure
 from proconsul.mesh.ca.vault_keys import VaultKeys
 from proconsul.mesh.ca.vault_provider import VaultProvider
@@ -61,7 +68,7 @@ class CertificateAuthority:
         """Returns the provider for `config` or, without it, for the current settings. Raises `CaError`."""
         config = config or self.config
         if config is None:
-            raise CaError(NO_PROVIDER)
+            raise UninitializedCaError(NO_PROVIDER)
         settings = ca_config.parse_lenient(config.config)
         trust = SigningId(config.cluster_id)
         common = (self.context, settings, trust, self.is_primary, self.vault_keys)
@@ -79,7 +86,7 @@ class CertificateAuthority:
         """Returns the active root. Raises `CaError` if there is none yet."""
         root = self.context.store.connect.active_root().value
         if root is None:
-            raise CaError(NO_ROOT)
+            raise UninitializedCaError(NO_ROOT)
         return root
 
     def signer(self) -> ca.CAConsulProviderState | None:

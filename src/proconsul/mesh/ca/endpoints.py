@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import require
 from proconsul.domain import options as o
 from proconsul.domain.enrolment.auto_config import introduced_node
-from proconsul.domain.errors import CONNECT_DISABLED
+from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.mesh.ca.authority import CertificateAuthority
@@ -48,7 +48,7 @@ class ConnectCa:
 
     def _enabled(self) -> None:
         if not self._context.config.connect_enabled:
-            raise RequestError(CONNECT_DISABLED)
+            raise ConnectDisabledError
 
     async def roots(self, request: o.DCSpecificRequest, _call: Call) -> ca.IndexedCARoots:
         """Returns the root certificates, without keys, and the trust domain."""
@@ -141,7 +141,7 @@ class AutoEncryptEndpoints:
     async def sign(self, request: ca.CASignRequest, _call: Call) -> ca.SignedResponse:
         context, config = self._context, self._context.config
         if not context.config.connect_enabled:
-            raise RequestError(CONNECT_DISABLED)
+            raise ConnectDisabledError
         node = ""
         if not config.auto_encrypt:
             if not config.auto_config:

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from proconsul.domain.errors import CONNECT_DISABLED
+from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
@@ -101,6 +101,8 @@ async def _roots_in(context: ServerContext, datacenter: str) -> list[ca.CARoot] 
     try:
         async with asyncio.timeout(QUERY_S):
             response = await context.call_datacenter(methods.CONNECT_CA_ROOTS, datacenter, request)
-    except (ProconsulError, TimeoutError) as error:
-        return [] if CONNECT_DISABLED in str(error) else None
+    except ConnectDisabledError:
+        return []
+    except (ProconsulError, TimeoutError):
+        return None
     return response.roots or []

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
 from proconsul.domain.base import bytes_of
-from proconsul.domain.errors import RATE_LIMITED, DomainError
+from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, signers, signing_request
@@ -47,7 +47,6 @@ MOVED_SPREAD_S = 5.0
 RENEW_FROM, RENEW_TO = 0.5, 0.6
 """Parts of a leaf's life between which it is renewed."""
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
-NO_CA = "cluster has no CA bootstrapped yet"
 ENTRIES_MAX = 8192
 WAIT_S_DEFAULT, WAIT_S_MAX = 300.0, 600.0
 CLOCK_CHECK_S = 2.0
@@ -257,7 +256,7 @@ class LeafManager:
     async def _fetch(self, entry: _Entry) -> None:
         roots = await self._current_roots()
         if not roots.trust_domain:
-            raise DomainError(NO_CA)
+            raise CaNotReadyError("cluster has no CA bootstrapped yet")
         request = entry.request
         key_pem, csr = await compute(signing_request, request, roots.trust_domain)
         reply = await self._caller(
@@ -328,7 +327,7 @@ class LeafManager:
 
     def _postpone(self, entry: _Entry, error: Exception) -> None:
         now = self._wall()
-        if RATE_LIMITED in str(error):  # Consul's servers add a prefix when they forward
+        if isinstance(error, RateLimitedError):
             entry.rotation_at = entry.rotation_at or now
             entry.refusals += 1
             window = entry.rotation_at + entry.refusals * SPREAD_S

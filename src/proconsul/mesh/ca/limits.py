@@ -10,18 +10,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from proconsul.domain.errors import RATE_LIMITED, DomainError
+from proconsul.domain.errors import RateLimitedError
 from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.runtime.scheduler import FairSemaphore
 
 WAIT_S = 0.5
-
-
-class RateLimitedError(DomainError):
-    """Agents recognise this message, and keep their present certificate for a while."""
-
-    def __init__(self) -> None:
-        super().__init__(RATE_LIMITED)
 
 
 class SigningLimits:

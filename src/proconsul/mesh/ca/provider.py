@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.base import raw_time
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import CaNotReadyError, DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.config import AuthorityConfig
@@ -43,6 +43,10 @@ Sign = Callable[[str], Awaitable[str]]
 
 class CaError(DomainError):
     """The CA cannot do what was asked. Messages that Consul has, too, are the same."""
+
+
+class UninitializedCaError(CaError, CaNotReadyError):
+    """This CA has no provider, root or key yet."""
 
 
 class CaProvider(Struct, frozen=True):
@@ -283,7 +287,7 @@ class CaProvider(Struct, frozen=True):
 
         state = self.state
         if state is None or not state.private_key or not state.root_cert or state.intermediate_cert:
-            raise CaError(NOT_INITIALIZED)
+            raise UninitializedCaError(NOT_INITIALIZED)
         return Authority(state.root_cert, state.private_key)
 
     def now(self) -> datetime:

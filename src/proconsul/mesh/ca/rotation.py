@@ -10,10 +10,19 @@ from msgspec.structs import astuple, replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
+from proconsul.domain.error_decoder import wrap_error
+from proconsul.domain.errors import ProviderStateError
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.vault_config import VAULT, auth_type, parse_vault
-from proconsul.mesh.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider, RekeyedProvider
+from proconsul.mesh.ca.provider import (
+    NO_PROVIDER,
+    PROVIDER,
+    CaError,
+    CaProvider,
+    RekeyedProvider,
+    UninitializedCaError,
+)
 from proconsul.runtime.workers import load
 from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
@@ -26,7 +35,6 @@ log = logging.getLogger("proconsul.connect.ca")
 ROOTS_MAX, ROOTS_CHARS_MAX = 64, 512 * 1024
 """The limits for all trusted roots together. They are written and loaded in one call, and anybody may read
 them. Each rotation adds one root, which stays for six days by default."""
-STATE_READ_ONLY = "CA Provider State is read-only"
 NO_CROSS_SIGNING = (
     "The current CA Provider does not support cross-signing. You can try again with "
     "ForceWithoutCrossSigningSet but this may cause disruption - see documentation for more."
@@ -37,9 +45,9 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     """Applies new settings. The caller holds `changing`. Raises `ProconsulError`."""
     old = authority.config
     if old is None:
-        raise CaError(NO_PROVIDER)
+        raise UninitializedCaError(NO_PROVIDER)
     if given.state and given.state != old.state:
-        raise CaError(STATE_READ_ONLY)
+        raise ProviderStateError
     # the ID of the cluster never changes
     config = replace(given, cluster_id=old.cluster_id, state=_test_state(given) or old.state)
     # With the same settings, Vault may have another root by now.
@@ -54,7 +62,7 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
             _refuse_new_key_type(authority, config)
         new = await authority.provider(config).prepared()
     except ProconsulError as error:
-        raise CaError(f"error configuring provider: {error}") from error
+        raise wrap_error("error configuring provider", error, CaError) from error
     if authority.is_primary:
         await load("proconsul.pki.ca")
         if _needs_new_key(authority.provider(old), new) and config.provider == PROVIDER:
@@ -136,7 +144,7 @@ async def _change(
             await new.make_root()
             root = await new.active_row()
         except ProconsulError as error:
-            raise CaError(f"error generating CA root certificate: {error}") from error
+            raise wrap_error("error generating CA root certificate", error, CaError) from error
         active = connect.active_root().value
         if active is not None and root.id != active.id:
             await _rotate(authority, config, root, old)

@@ -14,11 +14,12 @@ import time
 from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
+from proconsul.domain.error_decoder import wrap_error
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
-from proconsul.mesh.ca.provider import CaError, CaProvider, cross_signed
+from proconsul.mesh.ca.provider import CaError, CaProvider, UninitializedCaError, cross_signed
 from proconsul.mesh.ca.vault_client import VaultError
 from proconsul.rpc import methods
 from proconsul.server.replication.replicator import RateLimits, Replicator, RoundProgress
@@ -145,9 +146,8 @@ class SecondaryCa:
                 await self._trust(response, active, known)  # noqa: ASYNC120 - cancellation may replace it
                 if isinstance(error, VaultError):
                     raise
-                raise CaError(
-                    f"Primary datacenter refused to sign our intermediate CA certificate: {error}"
-                ) from error
+                failure = "Primary datacenter refused to sign our intermediate CA certificate"
+                raise wrap_error(failure, error, CaError) from error
             await self._config(cluster_id)
             await self._keep(provider, active, signed, response)
             await provider.forget_previous()
@@ -240,7 +240,7 @@ class SecondaryCa:
         authority = self._authority
         config = authority.config
         if config is None:
-            raise CaError("local CA not initialized yet")
+            raise UninitializedCaError("local CA not initialized yet")
         await authority.set_roots(rows, config)
         log.info("updated root certificates from primary datacenter")
 

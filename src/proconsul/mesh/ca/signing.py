@@ -18,7 +18,7 @@ from proconsul.domain.mesh.ca.spiffe import NAMES_MAX, AgentId, SpiffeServiceId,
 from proconsul.domain.mesh.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.mesh.ca.authority import CertificateAuthority
-from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError
+from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
 from proconsul.runtime.workers import compute
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ class LeafSigner:
         identity = replace(identity, host=trust.host)
         async with authority.limits.admitted(provider.config):
             if (signer := authority.signer()) is None:
-                raise CaError(NOT_INITIALIZED)
+                raise UninitializedCaError(NOT_INITIALIZED)
             root = signer.root_in(authority.context.store.connect.roots().value) or ca.CARoot()
             subject = Subject(identity.common_name, identity.uri, names.dns, names.addresses)
             leaf = await provider.sign_leaf(request_pem, subject, signer)

@@ -16,7 +16,13 @@ from typing_extensions import override
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import authority_common_name
 from proconsul.domain.mesh.ca.vault_config import Mount, VaultConfig
-from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, CaProvider, Sign
+from proconsul.mesh.ca.provider import (
+    NOT_INITIALIZED,
+    CaError,
+    CaProvider,
+    Sign,
+    UninitializedCaError,
+)
 from proconsul.mesh.ca.vault_client import VaultData, VaultError
 from proconsul.mesh.ca.vault_keys import ROLE, ROLE_SETTINGS, VaultKey
 from proconsul.runtime.workers import load
@@ -94,7 +100,7 @@ class VaultProvider(CaProvider, frozen=True):
         from proconsul.pki.ca import load_authority_request
 
         if not self.root or not self.vault.root.path:
-            raise CaError(NOT_INITIALIZED)
+            raise UninitializedCaError(NOT_INITIALIZED)
         await asyncio.to_thread(load_authority_request, request_pem, self.trust)
         ttl = self.vault_keys.ttl(self.config.intermediate_ttl_ns, self.root)
         body = {**self._names(), "csr": request_pem, "max_path_length": 0, "ttl": ttl}

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.nearest import RANKING
-from proconsul.domain.errors import CONNECT_DISABLED
+from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import (
@@ -101,5 +101,5 @@ class DiscoveryChain:
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
         """Refuses requests if Connect is disabled, before they are forwarded."""
         if not self._context.config.connect_enabled:
-            raise RequestError(CONNECT_DISABLED)
+            raise ConnectDisabledError
         return request

@@ -16,6 +16,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
+from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -122,7 +123,7 @@ class ConfigEntries:
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that a server cannot read. Followers do so too, since that server may lead."""
         if reason := unsupported.KINDS.get(request.entry.KIND):
-            raise RequestError(f"invalid config entry kind: {request.entry.KIND} - {reason}")
+            raise UnknownKindError(f"{request.entry.KIND} - {reason}")
         for path in (*request.dropped, *unsupported_fields_in(request.entry)):
             reason = unsupported.explain_path(path) or "remove it"
             raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
@@ -207,7 +208,7 @@ class ConfigEntries:
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind
         if kind and kind not in c.ENTRY_TYPES and kind not in unsupported.KINDS:
-            raise RequestError(f"invalid config entry kind: {kind}")
+            raise UnknownKindError(kind)
 
         # A caller may be Consul 1.8, so it gets a later kind only if it names it.
         hidden = c.LATER_KINDS - {kind}

@@ -14,7 +14,12 @@ from proconsul.acl.filtering import AclFilter, require
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.bounds import long_name
-from proconsul.domain.errors import MissingPermissionError
+from proconsul.domain.error_decoder import decode_error
+from proconsul.domain.errors import (
+    IntentionNotFoundError,
+    IntentionOperationError,
+    MissingPermissionError,
+)
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
@@ -35,7 +40,6 @@ from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
-NOT_FOUND = "Intention not found"
 MATCHES_MAX = 200_000
 """The most intentions that a request for several names may return. Wildcards repeat for every name."""
 
@@ -108,7 +112,7 @@ class Intentions:
             case ixn.DELETE:
                 self._existing(intention.id, "delete", authorizer)
             case other:
-                raise RequestError(f"Invalid Intention operation: {other}")
+                raise IntentionOperationError(other)
         if request.op != ixn.DELETE:
             _refuse_duplicate(intentions.source_between(intention))
         await self._context.apply(MessageType.INTENTION, replace(request, intention=intention))
@@ -127,7 +131,7 @@ class Intentions:
         if op == ixn.CREATE:
             _refuse_duplicate(intentions.source_between(new) or intentions.row_between(new))
         elif op not in (ixn.UPDATE, ixn.DELETE):
-            raise RequestError(f"Invalid Intention operation: {op}")
+            raise IntentionOperationError(op)
         elif old is None:
             raise RequestError(f"Cannot modify non-existent intention: '{new.id}'")
         elif old.sides != new.sides:
@@ -203,7 +207,9 @@ class Intentions:
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
         exact = None if request.intention_id else request.exact
         if not exact and (problem := id_problem(request.intention_id, "failed intention lookup")):
-            raise RequestError(problem)
+            raise decode_error(
+                problem, RequestError
+            )  # as in Consul, only some are an `InvalidUuidError`
         intentions = self._context.store.intentions
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:
@@ -211,7 +217,7 @@ class Intentions:
                 intentions.find_exact(exact) if exact else intentions.find(request.intention_id)
             )
             if intention is None:
-                raise RequestError(NOT_FOUND)
+                raise IntentionNotFoundError
             require(ixn.can_read(intention, call.authorizer), "intention:read")
             return acl.result(index, ixn.IndexedIntentions(intentions=[intention]), watch)
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.errors import QUERY_NOT_FOUND
+from proconsul.domain.errors import QueryNotFoundError, UnknownKindError
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
@@ -167,9 +167,7 @@ async def mesh(query: ProxyQuery) -> kinds.MeshConfigEntry:
     request = mesh_requests.ConfigEntryQuery(kind=kinds.MESH, name=kinds.MESH)
     try:
         entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
-    except ProconsulError as error:
-        if "invalid config entry kind" not in str(error):
-            raise
+    except UnknownKindError:
         await asyncio.sleep(0 if query.value is None else UNKNOWN_KIND_S)
         entry = query.value
     return entry if isinstance(entry, kinds.MeshConfigEntry) else kinds.MeshConfigEntry()
@@ -289,10 +287,8 @@ async def prepared_query(query: ProxyQuery, name: str, datacenter: str) -> Insta
     )
     try:
         response = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
-    except ProconsulError as error:
-        if QUERY_NOT_FOUND in str(error):
-            return Instances(name, datacenter)
-        raise
+    except QueryNotFoundError:
+        return Instances(name, datacenter)
     nodes = without_ignored_checks(response.nodes or ())
     return _instances(query, response.service, response.datacenter, nodes)
 

@@ -16,13 +16,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain import errors
-from proconsul.mesh.ca.leaf import NO_CA, LeafManager
+from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
 from proconsul.runtime.backoff import Backoff
-from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -39,18 +38,18 @@ OPTIONAL_TIMEOUT_S = 1.0
 REFUSALS_MAX = 6
 """Proxies go on without a query that has failed this often in a row (2 to 3 s) although servers work."""
 _OUTAGES = (
-    errors.NO_LEADER,
-    errors.NO_SERVERS,
-    errors.OUTCOME_UNKNOWN,
-    errors.RPC_RATE_EXCEEDED,
-    errors.RETRY_ELSEWHERE,
-    errors.RETRY_LATER,
-    errors.ACL_NOT_FOUND,
-    BUSY,
-    NO_CA,
-    errors.RATE_LIMITED,
-    "internal error: CA ",  # the leader has not set up its CA yet
-    "not initialized",
+    errors.NoLeaderError,
+    errors.NoServersError,
+    errors.OutcomeUnknownError,
+    errors.RateExceededError,
+    errors.RetryElsewhereError,
+    errors.RetryLaterError,
+    errors.AclNotFoundError,
+    errors.OverloadedError,
+    errors.RateLimitedError,
+    errors.CaNotReadyError,
+    TransportError,
+    TimeoutError,
 )
 """These errors say nothing about the query itself, since all others of its kind get them, too."""
 
@@ -172,8 +171,8 @@ class ProxyQuery:
 
     def _note_failure(self, key: QueryKey, error: Exception) -> None:
         self.index = 0
-        self._refusals = 0 if _is_outage(error) else self._refusals + 1
-        is_denied = errors.is_permission_denied(error)
+        self._refusals = 0 if isinstance(error, _OUTAGES) else self._refusals + 1
+        is_denied = isinstance(error, errors.PermissionDeniedError)
         log.log(
             logging.WARNING if self._backoff.failures == FAILURES_MAX else logging.DEBUG,
             "a query for proxies fails, and is repeated: query=%s about=%s error=%s%s",
@@ -185,7 +184,7 @@ class ProxyQuery:
         # A refusal lasts until somebody acts, and waiting for that would keep new intentions from Envoy.
         if self._refusals >= (FAILURES_MAX if is_denied else REFUSALS_MAX):
             self._settle()
-        self.is_token_unknown = errors.ACL_NOT_FOUND in str(error) and self._tests_token
+        self.is_token_unknown = isinstance(error, errors.AclNotFoundError) and self._tests_token
         self.is_revoked |= self.value is not None and (is_denied or self.is_token_unknown)
         if self.is_token_unknown:
             self._wake()
@@ -201,9 +200,3 @@ class ProxyQuery:
     def _wake(self) -> None:
         for changed in self.listeners:
             changed.set()
-
-
-def _is_outage(error: Exception) -> bool:
-    return isinstance(error, TransportError | TimeoutError) or any(
-        message in str(error) for message in _OUTAGES
-    )

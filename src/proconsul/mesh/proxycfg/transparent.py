@@ -17,6 +17,7 @@ from proconsul.domain.catalog.types import (
     TransparentProxyConfig,
     Upstream,
 )
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
 from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh.config_entries.resolve import merged_upstream
@@ -43,7 +44,6 @@ from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.mesh.proxycfg.upstreams import Upstreams
 from proconsul.rpc import methods
 from proconsul.util.address import is_ip
-from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 TAGGED_MAX, DIRECT_MAX = 32, 1024
@@ -78,9 +78,7 @@ async def allowed_upstreams(query: ProxyQuery, service: str, gateway_mode: str) 
         await asyncio.sleep(fetch.UNKNOWN_KIND_S)
     try:
         found = await query.next(methods.INTERNAL_IMPLICIT_UPSTREAMS, request, allow_stale=is_first)
-    except ProconsulError as error:
-        if "rpc: can't find" not in str(error):
-            raise
+    except UnknownMethodError:
         query.index = 0
         return _Allowed(is_from_consul=True)
     return _Allowed(found.upstreams, found.mesh_destinations_only, found.mutual_tls_mode)

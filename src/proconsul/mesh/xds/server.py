@@ -16,10 +16,10 @@ import grpc
 import grpc.aio
 from typing_extensions import override
 
+from proconsul.domain.errors import OverloadedError
 from proconsul.mesh.xds.stream import ResourceWatch, SharedStreamState, XdsStream
 from proconsul.mesh.xds.stream_slots import StreamSlots
 from proconsul.mesh.xds.tls_relay import HANDSHAKE_S, TlsRelay
-from proconsul.runtime.clients import BUSY
 from proconsul.util import defaults
 from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
@@ -168,7 +168,7 @@ class XdsServer:
         if (peer := client_of(context.peer())) is None:
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, "connect to ports.grpc_tls")
         if self._streams >= 2 * self._config.streams_max:
-            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, BUSY)
+            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, OverloadedError.MESSAGE)
         self._streams += 1
         try:
             status, reason = await XdsStream(self.shared, context, peer).run()

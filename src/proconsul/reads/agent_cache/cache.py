@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
+from proconsul.domain.errors import AccessDeniedError, DomainError
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.reads.agent_cache.entries import CacheEntries, CacheEntry, request_bytes
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES, CacheType
@@ -271,7 +271,7 @@ class Cache:
     def _should_keep(entry: CacheEntry) -> bool:
         """Whether an entry is kept after it was fetched."""
         if (error := entry.error) is not None:
-            return entry.valid and not (is_permission_denied(error) or ACL_NOT_FOUND in str(error))
+            return entry.valid and not isinstance(error, AccessDeniedError)
         entry.unread_updates = 0 if entry.waiting else entry.unread_updates + 1
         return entry.unread_updates < UNREAD_UPDATES_MAX
 

@@ -18,13 +18,12 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import subscriptions as s
-from proconsul.domain.errors import is_no_leader
+from proconsul.domain.errors import NoLeaderError, OverloadedError, UnknownMethodError
 from proconsul.reads.views.view import View, ViewKey
 from proconsul.rpc import methods
 from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.budget import ByteBudget
-from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -133,12 +132,13 @@ class ViewChannel:
     def _failed(self, error: ProconsulError) -> None:
         log.debug("views are not updated: error=%s", error)
         self.failures += 1
-        self.is_refused, self.lacks_leader = isinstance(error, RemoteError), is_no_leader(error)
+        self.is_refused = isinstance(error, RemoteError)
+        self.lacks_leader = isinstance(error, NoLeaderError)
         for view in list(self.views.values()):
-            is_shut_out = BUSY in str(error) and self.age_ns(view) > BUSY_AGE_NS
+            is_shut_out = isinstance(error, OverloadedError) and self.age_ns(view) > BUSY_AGE_NS
             if (
                 is_shut_out
-                or s.UNSUPPORTED in str(error)
+                or isinstance(error, UnknownMethodError)
                 or (self.is_refused and view.rows is None)
             ):
                 self.remove(view)

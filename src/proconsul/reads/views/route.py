@@ -15,13 +15,14 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.subscriptions import UNSUPPORTED, ChannelEvents, ChannelRequest
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoServersError
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.routing.leaderless import is_cut_off, servers_to_skip
 from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Method, ResponseT
-from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.errors import ProconsulError
 
 MEMBERS_MAX = 250
 """The largest datacenter in which channels move to the leader."""
@@ -49,7 +50,7 @@ class ViewRoute:
         if server is None:
             raise NoServersError
         if not server.has(Capability.VIEWS):
-            raise RemoteError(UNSUPPORTED)
+            raise remote_error(UNSUPPORTED)
         try:
             body = await self._pool.rpc(server.destination, method.name, encode(request), deadline)
         except ProconsulError as error:

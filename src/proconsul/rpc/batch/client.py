@@ -11,13 +11,14 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from proconsul.domain.error_decoder import remote_error
 from proconsul.net.buffer import StreamError
 from proconsul.rpc.batch.outbox import Outbox
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.util.errors import RemoteError, WireError
+from proconsul.util.errors import WireError
 from proconsul.wire.batch import CALLS_MAX, REQUEST_BYTES_MAX, BatchCall, BatchReply, reply_decoder
 
 UNANSWERED_BYTES_MAX = 96 << 10
@@ -153,7 +154,7 @@ class BatchClient:
         del self._pending[reply.number]
         self._bytes -= call.size
         if done is not None:
-            done(RemoteError(reply.error) if reply.error else reply.body)
+            done(remote_error(reply.error) if reply.error else reply.body)
 
     def _write(self, message: bytes) -> None:
         try:

@@ -10,6 +10,7 @@ import asyncio
 from typing import Generic, TypeVar
 
 from proconsul.domain.codec.decoding import BATCH_BYTES
+from proconsul.domain.error_decoder import remote_error
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
@@ -91,7 +92,7 @@ class RpcClientStream(Generic[S]):
         if response.seq != self._seq:
             raise TransportError("rpc error making call: answer out of order", safe_to_retry=False)
         if response.error:
-            raise RemoteError(response.error)
+            raise remote_error(response.error)
         return response.body
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.server_names import server_name
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream
@@ -19,7 +20,7 @@ from proconsul.rpc.client.direct_dialer import connect_to_server
 from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage, HopError
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.server.session import Dispatch
-from proconsul.rpc.table import Access, UnknownMethod
+from proconsul.rpc.table import Access
 
 REQUEST_BYTES_MAX = 64 * 1024
 """Callers are not authenticated yet, and a signing request with a token needs only a few KB."""
@@ -31,7 +32,7 @@ def only_insecure(dispatch: Dispatch) -> Dispatch:
 
     async def limited(method: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         if policy_of(method).access is not Access.INSECURE:
-            raise UnknownMethod(f"rpc: can't find service {method}")
+            raise UnknownMethodError(f"service {method}")
         return await dispatch(method, body, peer)
 
     return limited

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeAlias, cast
 
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
@@ -110,7 +111,7 @@ class ConnectionPool:
                 with suppress(ReplacedError):
                     return await connection.call(method, body, deadline)
         except RemoteError as error:
-            if method == OPERATOR_TRANSFER_LEADER.name and "can't find method" in str(error):
+            if method == OPERATOR_TRANSFER_LEADER.name and isinstance(error, UnknownMethodError):
                 grpc = await load("proconsul.rpc.grpc.transfer")  # noqa: ASYNC120 - a cancelled call needs no error
                 if response := await grpc.transfer_leader(self._dialer, to, body, deadline):  # noqa: ASYNC120 - a cancelled call needs no error
                     return cast("bytes", response)

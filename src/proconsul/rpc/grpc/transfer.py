@@ -11,12 +11,12 @@ from h2.connection import H2Connection
 from h2.exceptions import H2Error
 
 from proconsul.domain.base import decode, encode
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.operator.types import TransferLeaderRequest, TransferLeaderResponse
 from proconsul.net.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, HopError, Purpose
 from proconsul.rpc.grpc.session import frame
-from proconsul.util.errors import RemoteError
 from proconsul.wire.protobuf import field
 
 TRANSFER_LEADER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
@@ -58,7 +58,7 @@ async def transfer_leader(
             raise OutcomeUnknownError(f"server {to.node} did not respond") from error
         return None
     if trailers[b"grpc-status"] != b"0":
-        raise RemoteError(unquote(trailers.get(b"grpc-message", b"the transfer failed")))
+        raise remote_error(unquote(trailers.get(b"grpc-message", b"the transfer failed")))
     return encode(TransferLeaderResponse(success=True))
 
 

@@ -97,7 +97,7 @@ class CrossDatacenter:
                 async with outages.fail_fast(to, blocks=blocks) if fails_fast else nullcontext():
                     response = await self._peers.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
-                if isinstance(error, RemoteError) and str(error) == errors.DEPOSED:
+                if isinstance(error, errors.DeposedError) and error.is_bare:
                     failure = error
                     continue
                 if isinstance(error, errors.DomainError | RemoteError | BusyError):

@@ -14,11 +14,12 @@ from pathlib import Path
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
+from proconsul.domain.errors import AclDisabledError, BootstrapClosedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import token_id
-from proconsul.server.acl.system import AclDisabledError, AclSystem
+from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError
 
 log = logging.getLogger("proconsul.acl")
@@ -60,13 +61,13 @@ class AclBootstrap:
         return rows.token_by_accessor(token.accessor_id).value or token
 
     async def _allowed_by(self) -> int:
-        """The reset index that allows it, 0 for the first time. Raises `RequestError`."""
+        """The reset index that allows it, 0 for the first time. Raises `DomainError`."""
         is_first, reset_index = self._system.rows.can_bootstrap()
         if is_first:
             return 0
         given = 0 if self._reset_file is None else await asyncio.to_thread(_read, self._reset_file)
         if given == 0:
-            raise RequestError(f"ACL bootstrap no longer allowed (reset index: {reset_index})")
+            raise BootstrapClosedError(f"(reset index: {reset_index})")
         if given != reset_index:
             raise RequestError(
                 f"Invalid bootstrap reset index (specified {given}, reset index: {reset_index})"

@@ -13,14 +13,19 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, legacy_of, legacy_policy
 from proconsul.domain.acl.rules import Syntax
-from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
+from proconsul.domain.errors import (
+    AclDisabledError,
+    AclNotFoundError,
+    BootstrapClosedError,
+    PermissionDeniedError,
+)
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.checks import new_id
-from proconsul.server.acl.system import AclDisabledError, AclSystem
+from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read, with_meta
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
@@ -34,7 +39,7 @@ class Legacy:
         if not self._system.is_primary:
             raise AclDisabledError
         if not self._rows.can_bootstrap()[0]:
-            raise RequestError("ACL bootstrap no longer allowed")
+            raise BootstrapClosedError
         acl = ACL(id=self._new_secret(), name="Bootstrap Token", type=t.TYPE_MANAGEMENT)
         datacenter = self._system.primary_datacenter
         command = r.ACLRequest(datacenter=datacenter, op="bootstrap-now", acl=acl)

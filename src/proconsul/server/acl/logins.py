@@ -15,12 +15,7 @@ from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import has_links
-from proconsul.domain.errors import (
-    ACL_NOT_FOUND,
-    AclNotFoundError,
-    DomainError,
-    PermissionDeniedError,
-)
+from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
@@ -69,9 +64,9 @@ class Logins:
         """Returns an auth method that can issue tokens here and now."""
         here, primary = self._context.datacenter, self._system.primary_datacenter
         if (method := self._rows.by_name(AUTH_METHODS, name).value) is None:
-            # Agents search errors for phrases such as "No cluster leader", so only real names are quoted.
+            # Consul searches errors for phrases such as "No cluster leader", so only real names are quoted.
             shown = f" {go_quote(name)}" if t.AUTH_METHOD_NAME.fullmatch(name) else ""
-            raise RequestError(f"{ACL_NOT_FOUND}: auth method{shown} not found in {here}")
+            raise AclNotFoundError(f"auth method{shown} not found in {here}")
         if method.is_global and not self._system.is_primary:
             raise RequestError(
                 f"the auth method {method.name} issues global tokens, but {here} is no longer the primary "

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.error_decoder import wrap_error
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -53,7 +54,8 @@ async def store_if_linked(system: AclSystem, links: Iterable[t.ACLLink] | None) 
             while (copy := system.rows.by_id(POLICIES, READ_ONLY.id)).value is None:
                 await next_change((copy.watch,), wait_s)
     except (ProconsulError, TimeoutError) as error:
-        raise RequestError(
-            f"the first use of {READ_ONLY.name} needs a primary datacenter that is reachable and does not "
-            f"run Consul 1.8: {str(error) or 'the policy was not replicated in time'}"
+        need = "needs a primary datacenter that is reachable and does not run Consul 1.8"
+        cause = error if str(error) else TimeoutError("the policy was not replicated in time")
+        raise wrap_error(
+            f"the first use of {READ_ONLY.name} {need}", cause, RequestError
         ) from error

@@ -17,7 +17,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
-from proconsul.domain.errors import PERMISSION_DENIED
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
@@ -212,7 +212,7 @@ class ReplicatedTokens:
         if response.redacted or any(token.secret_id == t.REDACTED for token in tokens):
             raise ReplicationError(
                 "failed to retrieve unredacted tokens - replication token in use does not grant "
-                f"acl:write: {PERMISSION_DENIED}"
+                f"acl:write: {PermissionDeniedError.MESSAGE}"
             )
         return tokens
 

@@ -18,7 +18,7 @@ from proconsul.acl.resolver import SHORT_RULES_CHARS, TokenResolver
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.base import GoStruct
-from proconsul.domain.errors import ACL_DISABLED, DomainError
+from proconsul.domain.errors import AclDisabledError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.table import Method, ResponseT
@@ -37,11 +37,6 @@ T = TypeVar("T")
 M = TypeVar("M", bound=QueryMeta)
 
 log = logging.getLogger("proconsul.acl")
-
-
-class AclDisabledError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(ACL_DISABLED)
 
 
 class AclSystem:

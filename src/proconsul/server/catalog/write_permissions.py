@@ -17,7 +17,13 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import RawSetting, authorize_raw_settings, raw_settings_of
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
+from proconsul.domain.errors import (
+    DomainError,
+    MissingPermissionError,
+    PermissionDeniedError,
+    UnknownCheckError,
+    UnknownServiceError,
+)
 from proconsul.domain.mesh.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
@@ -141,7 +147,7 @@ def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store
         elif (service_id := go_lower(check.service_id)) not in authorized:
             service = catalog.instance(check.node, check.service_id)
             if service is None:
-                unknown = f"Unknown service '{check.service_id}' for check '{check.check_id}'"
+                unknown = UnknownServiceError(f"'{check.service_id}' for check '{check.check_id}'")
                 raise _missing(unknown, request.node, authorizer)
             writer.require_service_name(service.service)
             authorized.add(service_id)
@@ -158,21 +164,21 @@ def authorize_deregister(
     if request.service_id:
         service = store.catalog.instance(request.node, request.service_id)
         if service is None:
-            raise _missing(f"Unknown service '{request.service_id}'", request.node, authorizer)
+            raise _missing(UnknownServiceError(f"'{request.service_id}'"), request.node, authorizer)
         require(authorizer.service_write(service.service))
     elif request.check_id:
         check = store.catalog.check(request.node, request.check_id)
         if check is None:
-            raise _missing(f"Unknown check '{request.check_id}'", request.node, authorizer)
+            raise _missing(UnknownCheckError(f"'{request.check_id}'"), request.node, authorizer)
         require(bool(check.service_id) and authorizer.service_write(check.service_name))
     else:
         raise MissingPermissionError("node:write", request.node)
 
 
-def _missing(unknown: str, node: str, authorizer: Authorizer) -> Exception:
+def _missing(unknown: DomainError, node: str, authorizer: Authorizer) -> Exception:
     """Tells only callers who could register the ID that it does not exist."""
     may_know = authorizer.service_write_any() or authorizer.node_write(node)
-    return RequestError(unknown) if may_know else PermissionDeniedError()
+    return unknown if may_know else PermissionDeniedError()
 
 
 def _changes_only_result(check: c.HealthCheck, store: Store) -> bool:

@@ -119,9 +119,9 @@ class GrpcServices:
                     steps = messages.encode_event(subject, event, previous, index)
                     first = reset if event.is_snapshot else []
                     await call.send(first + await run_steps(steps, internal=True))
-        except ProconsulError as error:
+        except errors.AccessDeniedError as error:
             # After any other status, the client would keep serving its rows to the revoked token.
-            if index and (errors.ACL_NOT_FOUND in str(error) or errors.is_permission_denied(error)):
+            if index:
                 raise GrpcError(Status.ABORTED, str(error)) from error
             raise
 

@@ -12,12 +12,12 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import prepared
 from proconsul.domain.enrolment import held_certificates as held
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
+from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 PAGES_MAX = 10
@@ -67,7 +67,7 @@ class CertificateCensus:
             """Answers in place of a datacenter of Consul, which would log an error for each call."""
             servers = router.servers(request.datacenter)
             if servers and not any(server.has(Capability.REPORTS) for server in servers):
-                raise UnknownMethod("rpc: can't find method Internal.Certificates")
+                raise UnknownMethodError("method Internal.Certificates")
             return request
 
         return [

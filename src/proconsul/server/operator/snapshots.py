@@ -209,7 +209,7 @@ class Snapshots:
                     f"({size} != {meta.size})"
                 )
             if meta.version > SNAPSHOT_VERSION:
-                raise _failed(f"unsupported snapshot version {meta.version}")
+                raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
             await self._check(state, force=force)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
@@ -237,9 +237,9 @@ class Snapshots:
         try:
             found, ineffective = await asyncio.to_thread(search)
         except FsmError as error:
-            raise _failed(f"failed to restore snapshot: {error}") from error
+            raise errors.RestoreError(f"failed to restore snapshot: {error}") from error
         if found:
-            raise _failed(found)
+            raise errors.RestoreError(found)
         if ineffective and not force:
             features = "".join(
                 f"{feature} ({entries[0]!r:.200}, {len(entries)} in all). "
@@ -266,10 +266,10 @@ class Snapshots:
                 try:
                     await self._raft.restore(meta.index, state, _now() + RESTORE_S)
                 except RestoreUndecided as error:
-                    failure = _failed(str(error))
+                    failure = errors.RestoreError(str(error))
         except ProconsulError as error:
             log.error("failed to restore snapshot: id=%s: %s", meta.id, error)
-            return _failed(str(error))
+            return errors.RestoreError(str(error))
         self.restores += 1
         if failure is None:
             log.info("restored snapshot: id=%s index=%d", meta.id, meta.index)
@@ -287,7 +287,7 @@ class Snapshots:
             async with asyncio.timeout(REASSERT_S):
                 await self._leadership.reassert()
         except TimeoutError:
-            return DomainError("timed out waiting for re-run of leader actions")
+            return errors.LeaderActionsError()
         except LeadershipLost as error:
             return failure or DomainError(str(error))
         return failure
@@ -328,10 +328,6 @@ def _closing(file: File) -> Iterator[File]:
 def _discard(file: IO[bytes]) -> None:
     with suppress(OSError):  # it may fail to write bytes that are no longer needed
         file.close()
-
-
-def _failed(reason: str) -> DomainError:
-    return DomainError(f"Raft error when restoring snapshot: {reason}")
 
 
 def _meta(snapshot: Snapshot) -> ArchiveMeta:

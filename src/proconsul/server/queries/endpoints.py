@@ -13,7 +13,7 @@ from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.types import REDACTED
-from proconsul.domain.errors import DomainError, MissingPermissionError
+from proconsul.domain.errors import DomainError, MissingPermissionError, QueryNotFoundError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.queries import types as q
@@ -22,7 +22,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.context import ServerContext
-from proconsul.server.queries.execution import Execution, QueryNotFoundError
+from proconsul.server.queries.execution import Execution
 from proconsul.server.reads import RequestError, Scanner, read, with_meta
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
+from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
@@ -31,11 +31,6 @@ log = logging.getLogger("proconsul.prepared_query")
 
 AGENT, ADDRESS = "_agent", "_ip"
 """As the node that results are to be near: the agent that asks, and the node at the caller's address."""
-
-
-class QueryNotFoundError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(QUERY_NOT_FOUND)
 
 
 class Execution:

@@ -16,7 +16,7 @@ from msgspec import Struct
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
 from proconsul.domain.base import bytes_of
-from proconsul.domain.errors import ACL_DISABLED, CONNECT_DISABLED
+from proconsul.domain.errors import DisabledError
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.system_metadata import Record
@@ -25,7 +25,6 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
-from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time
 
 _ROOTS_MAX = 128
@@ -143,10 +142,8 @@ async def unless_disabled(
     """Returns the response, or None if the primary has the mesh or ACLs switched off."""
     try:
         return await read(method, request)
-    except ProconsulError as error:
-        if ACL_DISABLED in str(error) or CONNECT_DISABLED in str(error):
-            return None
-        raise
+    except DisabledError:
+        return None
 
 
 async def gather_in_order(*calls: Awaitable[Any]) -> list[Any]:

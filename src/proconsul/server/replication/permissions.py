@@ -19,7 +19,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.server.replication.fingerprint import gather_in_order, unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
-from proconsul.util.errors import ProconsulError
 
 FilteredResource: TypeAlias = Literal["service", "intention"]
 
@@ -85,8 +84,6 @@ async def _policy(read: RpcCaller, token: ACLToken, policy_id: str) -> ACLPolicy
             methods.ACL_POLICY_RESOLVE,
             r.ACLPolicyBatchGetRequest(token=token.secret_id, policy_ids=[policy_id]),
         )
-    except ProconsulError as error:
-        if errors.is_permission_denied(error):
-            return None
-        raise
+    except errors.PermissionDeniedError:
+        return None
     return next(iter(response.policies or ()), None)

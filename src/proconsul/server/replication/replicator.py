@@ -18,7 +18,8 @@ from typing import NamedTuple, Protocol, TypeVar
 from msgspec import Struct
 
 from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
-from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
+from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
+from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import batched
@@ -40,17 +41,7 @@ TOKEN_RULES = (
 """The permissions that the replication token needs in the primary."""
 CANNOT_STORE = "cannot store"
 CANNOT_APPLY = "cannot apply"
-FOREIGN_PRIMARY = "another cluster answers as the primary datacenter"
-"""Parts of errors that reports carry as strings, and that `remedy_for` recognises."""
-
-
-class ForeignPrimaryError(ProconsulError):
-    """The primary is not the cluster from which this datacenter has its data."""
-
-    def __init__(self, datacenter: str, reason: str) -> None:
-        super().__init__(
-            f"{FOREIGN_PRIMARY} {datacenter}: {reason}; this datacenter keeps its data"
-        )
+"""Parts of messages that make them an `UnsupportedRowsError`."""
 
 
 class IncompleteCopyError(ProconsulError):
@@ -129,21 +120,21 @@ class Replica(Protocol[Rows]):
 
 def token_hint(reason: str) -> str:
     """Returns an addition to a logged error of the primary that names the token to correct."""
-    if ACL_NOT_FOUND in reason:
+    if is_error(reason, AclNotFoundError):
         return " (the primary does not know acl.tokens.replication)"
-    if PERMISSION_DENIED in reason:
+    if is_error(reason, PermissionDeniedError):
         return " (acl.tokens.replication is not set, or lacks a permission in the primary)"
     return ""
 
 
 def remedy_for(reason: str) -> str:
     """Returns what an operator should do about an error of replication."""
-    if FOREIGN_PRIMARY in reason:
+    if is_error(reason, ForeignPrimaryError):
         return (
             "restore the primary from a snapshot, or run `proconsul federation follow-primary` in this "
             "datacenter to replace its data with the new primary's"
         )
-    if CANNOT_STORE in reason or CANNOT_APPLY in reason:
+    if is_error(reason, UnsupportedRowsError):
         return (
             "correct these rows in the primary, or run the primary's version of Consul in this datacenter "
             "if they need it"
@@ -312,7 +303,7 @@ class Replicator:
     def _failed(self, error: BaseException) -> None:
         status = self.status
         message = str(error) or type(error).__name__
-        if message != status.last_error and FOREIGN_PRIMARY in message:
+        if message != status.last_error and is_error(message, ForeignPrimaryError):
             self._log.error("replication is suspended: %s: %s", message, remedy_for(message))
         elif message != status.last_error:
             self._log.warning(

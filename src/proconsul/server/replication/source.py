@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.replication.fingerprint import (
@@ -19,7 +20,7 @@ from proconsul.server.replication.fingerprint import (
     stored_fingerprint,
 )
 from proconsul.server.replication.permissions import FilteredResource, require_read_all
-from proconsul.server.replication.replicator import ForeignPrimaryError, ReplicationSource
+from proconsul.server.replication.replicator import ReplicationSource
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext

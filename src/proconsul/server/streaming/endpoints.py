@@ -23,7 +23,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.forward import Forwarding
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.budget import ByteBudget
-from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.server.context import ServerContext
@@ -227,7 +227,7 @@ class Channels:
         if before + len(added) > 2 * s.VIEWS_MAX or (
             added and not _has_share(self._views, channel.host, len(added))
         ):
-            raise BusyError(BUSY)
+            raise BusyError
         for view_id in request.unsubscribe or ():
             channel.remove(view_id)
         for view in added:
@@ -269,7 +269,7 @@ class Channels:
             raise DomainError(f"the name of a channel must have {CHANNEL_CHARS} characters")
         host = source[0] if source else ""
         if not _has_share(self._opened, host, 1):
-            raise BusyError(BUSY)
+            raise BusyError
         self._opened.add(host, 1)
         admit = partial(self._admit, source)
         channel = self._channels[name] = _Channel(self._publisher, host, admit)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import subscriptions as s
 from proconsul.rpc.forward import Forwarding
-from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.clients import BusyError
 
 TOKENS_MAX = 65_536
 """The limit for all channels together."""
@@ -57,7 +57,7 @@ class ForwardedChannels:
         local = {view.token for view in views if is_local(view.token)}
         if added := local - known.tokens:
             if self._count + len(added) > TOKENS_MAX:
-                raise BusyError(BUSY)
+                raise BusyError
             self._count += len(added)
             self._channels.setdefault(name, known).tokens.update(added)
         views = [replace(view, token="") if view.token in local else view for view in views]

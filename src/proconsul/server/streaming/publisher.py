@@ -19,7 +19,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.rpc.blocking import next_change
-from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.topics import Subject
@@ -256,7 +256,7 @@ class EventPublisher:
             raise NoLeaderError
         authorizer = await self._resolve(token)
         if self.count >= SUBSCRIPTIONS_MAX:
-            raise BusyError(BUSY)
+            raise BusyError
         key = subject._replace(name=go_lower(subject.name))
         if (feed := self._feeds.get(key)) is None:
             feed = self._feeds[key] = _Feed(self._store, key)

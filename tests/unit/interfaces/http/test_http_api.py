@@ -11,14 +11,19 @@ from urllib.parse import quote, unquote
 import pytest
 
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, DomainError
+from proconsul.domain.error_decoder import remote_error
+from proconsul.domain.errors import (
+    OverloadedError,
+    RetryElsewhereError,
+    RetryLaterError,
+)
 from proconsul.domain.federation import states as f
 from proconsul.domain.kv.types import DirEntry
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import Request
 from proconsul.rpc import methods
 from proconsul.rpc.table import Cost, Method
-from proconsul.runtime.clients import ANONYMOUS, BUSY, BusyError, client
+from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.runtime.scheduler import budget_s
 from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instance
@@ -429,15 +434,17 @@ def test_work_is_done_in_the_name_of_who_asks() -> None:
 
 def test_an_agent_that_has_too_much_to_do_says_so_with_503() -> None:
     api, agent = make()
-    agent.answers[methods.CATALOG_LIST_NODES] = BusyError(BUSY)
+    agent.answers[methods.CATALOG_LIST_NODES] = BusyError()
     response = get(api, "/v1/catalog/nodes")
-    assert (response.status, response.body) == (503, BUSY.encode())
+    assert (response.status, response.body) == (503, OverloadedError.MESSAGE.encode())
 
 
-@pytest.mark.parametrize(("text", "status"), [(RETRY_ELSEWHERE, 429), (RETRY_LATER, 503)])
+@pytest.mark.parametrize(
+    ("text", "status"), [(RetryElsewhereError.MESSAGE, 429), (RetryLaterError.MESSAGE, 503)]
+)
 def test_requests_beyond_the_limits_of_a_server_have_consuls_status(text: str, status: int) -> None:
     api, agent = make()
-    agent.answers[methods.CATALOG_LIST_NODES] = DomainError(text)
+    agent.answers[methods.CATALOG_LIST_NODES] = remote_error(text)
     response = get(api, "/v1/catalog/nodes")
     assert (response.status, response.body) == (status, text.encode())
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.catalog.types import ServiceName
-from proconsul.domain.errors import DomainError
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
 from proconsul.domain.mesh.discovery_chain.types import (
@@ -117,7 +117,7 @@ async def test_intentions() -> None:
 def test_intentions_that_are_not_there() -> None:
     api, agent, _ = with_intention()
     for text, status in (("Intention not found", 404), ("index error: UUID must", 400), ("x", 500)):
-        agent.answers[methods.INTENTION_GET] = DomainError(text)
+        agent.answers[methods.INTENTION_GET] = remote_error(text)
         answer = get(api, f"{IXN}/i")
         assert answer.status == status
         assert answer.body.endswith(text.encode())

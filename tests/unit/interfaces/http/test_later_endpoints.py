@@ -10,6 +10,7 @@ import pytest
 from proconsul import CONSUL_VERSION
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryDeleteResponse
 from proconsul.domain.mesh.intentions import types as ixn
@@ -18,7 +19,6 @@ from proconsul.domain.operator.types import ServiceUsage, TransferLeaderResponse
 from proconsul.interfaces.http.acl.bodies import read_token
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.util.errors import RemoteError
 from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import META, FakeAgent
 
@@ -156,7 +156,7 @@ def test_an_intention_is_written_by_its_two_services(known: Any, op: str) -> Non
             "ModifyIndex": 0, "CreatedAt": NEVER, "UpdatedAt": NEVER}  # fmt: skip
     assert put(api, EXACT, body).body == b"true"
     assert [request.op for _, request in agent.calls] == ["upsert"]
-    agent.answers[methods.INTENTION_APPLY] = RemoteError("Invalid Intention operation: upsert")
+    agent.answers[methods.INTENTION_APPLY] = remote_error("Invalid Intention operation: upsert")
     put(api, EXACT, body)  # a server of Consul 1.8 needs a second request
     request = agent.calls[-1][1]
     assert request.op == op

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.errors import RateLimitedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca import leaf as module
 from proconsul.mesh.ca.endpoints import ConnectCa
@@ -226,7 +227,7 @@ async def test_a_refusal_keeps_the_present_one(monkeypatch: pytest.MonkeyPatch) 
     async with _running_agent() as agent:
         monkeypatch.setattr(module, "SPREAD_S", 0.02)
         first = (await agent.leaves.get(WEB)).cert
-        agent.failure = ProconsulError(module.RATE_LIMITED)
+        agent.failure = RateLimitedError()
         waiting = asyncio.create_task(agent.leaves.get(WEB, first.modify_index, 10))
         await until(lambda: agent.waiting)
         await agent.primary.rotate(PrivateKey=key_pem_of(generate()), **SHORT)

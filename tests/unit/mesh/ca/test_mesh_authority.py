@@ -14,11 +14,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
+from proconsul.domain.errors import RateLimitedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.domain.mesh.ca.spiffe import AgentId, SigningId, SpiffeServiceId
-from proconsul.mesh.ca.limits import RateLimitedError, SigningLimits
+from proconsul.mesh.ca.limits import SigningLimits
 from proconsul.pki.certificates import facts_of, key_pem_of, load_certificate
 from proconsul.pki.mesh_keys import generate
 from proconsul.runtime.clients import client

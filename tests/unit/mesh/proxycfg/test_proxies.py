@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.catalog import types as c
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import (
     AclNotFoundError,
     NoLeaderError,
@@ -28,7 +29,6 @@ from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches, Inte
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.rpc import methods
-from proconsul.util.errors import RemoteError
 from tests.support.proxy_support import Agent, chain_of, running_agent, sidecar_row
 
 pytestmark = pytest.mark.virtual_time
@@ -125,7 +125,7 @@ async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", default_subset="v1")
     with pytest.raises(ChainError) as refusal:
         chain_of("db", resolver)
-    agent.servers.set(methods.DISCOVERY_CHAIN_GET, RemoteError(str(refusal.value)))
+    agent.servers.set(methods.DISCOVERY_CHAIN_GET, remote_error(str(refusal.value)))
     seen = agent.serve(SIDECAR)
     await settle()
     assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
@@ -265,7 +265,7 @@ def link_services(agent: Agent, *names: str) -> None:
 
 
 async def test_a_service_without_a_certificate_does_not_hold_up_a_gateway(agent: Agent) -> None:
-    refusal = RemoteError("SPIFFE ID in CSR must be a service or agent ID")
+    refusal = remote_error("SPIFFE ID in CSR must be a service or agent ID")
     agent.servers.unsigned = {"odd": refusal, "new": NoLeaderError()}
     link_services(agent, "db", "odd")
     seen = agent.serve(replace(GATEWAY, kind=c.TERMINATING_GATEWAY))

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog import types as c
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -29,7 +30,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.workers import compute
 from proconsul.testing.waiting import until
-from proconsul.util.errors import RemoteError
 from tests.support.proxy_support import Agent, chain_of, running_agent, sidecar_row
 
 DB_CLUSTER = "db.default.dc1.internal.t.consul"
@@ -81,7 +81,7 @@ async def follows_db(agent: Agent, seen: list[ResourceSet]) -> bool:
 
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("query", ["DiscoveryChain.Get odd", "odd.dc1"])
-@pytest.mark.parametrize("error", [RemoteError("never seen before"), KeyError("a bug")])
+@pytest.mark.parametrize("error", [remote_error("never seen before"), KeyError("a bug")])
 async def test_a_sidecar_starts_whatever_the_error_of_one_upstream_is(
     agent: Agent, query: str, error: Exception
 ) -> None:
@@ -143,7 +143,7 @@ async def test_an_ingress_gateway_starts_with_the_usual_names_if_the_ca_refuses_
 ) -> None:
     async def get(request: Any, index: int) -> Any:
         if "shop.example" in request.dns_names:
-            raise RemoteError("refused")
+            raise remote_error("refused")
         return await agent.servers.get(request, index)
 
     leaves: Any = SimpleNamespace(get=get)

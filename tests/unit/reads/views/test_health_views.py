@@ -12,6 +12,7 @@ import pytest
 
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.catalog import subscriptions
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import AclNotFoundError, DomainError, NoLeaderError
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
@@ -20,7 +21,6 @@ from proconsul.rpc.errors import DeadlineError
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
 from proconsul.server.streaming.topics import Subject, Topic
-from proconsul.util.errors import RemoteError
 from proconsul.wire.gotime import encode_time
 from tests.support.views_in_memory import Client, nodes, running_client
 
@@ -104,7 +104,7 @@ async def test_views_move_to_another_server_without_rows_or_wake_ups(client: Cli
 
 async def test_consuls_servers_get_ordinary_rpcs_until_they_are_replaced(client: Client) -> None:
     watch = await client.watch()
-    client.error = RemoteError(subscriptions.UNSUPPORTED)
+    client.error = remote_error(subscriptions.UNSUPPORTED)
     assert nodes(await asyncio.wait_for(watch, 2)) == nodes(await client.read()) == ["n1"]
     assert len(client.fetched) == 2
     client.error = None

@@ -12,17 +12,17 @@ from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.catalog import subscriptions as s
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import AclNotFoundError, RetryElsewhereError
+from proconsul.domain.error_decoder import remote_error
+from proconsul.domain.errors import AclNotFoundError, OverloadedError, RetryElsewhereError
 from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc import methods
 from proconsul.rpc.limits import ENFORCING, Rates
 from proconsul.rpc.table import Call
-from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.clients import BusyError
 from proconsul.server.streaming import endpoints, forwarding
 from proconsul.server.streaming.topics import Subject, Topic
-from proconsul.util.errors import RemoteError
 from tests.support.views_in_memory import ID, Client, nodes, running_client
 
 pytestmark = pytest.mark.virtual_time
@@ -80,7 +80,7 @@ async def test_a_watch_does_not_go_back_to_the_state_of_a_lagging_server(client:
 async def test_cached_reads_do_not_freeze_while_a_server_has_no_capacity(client: Client) -> None:
     path = "/v1/health/service/web?cached"
     await client.http.ask(path, "app")
-    client.error = RemoteError(BUSY)
+    client.error = remote_error(OverloadedError.MESSAGE)
     await asyncio.sleep(2)
     client.register("n2")
     await asyncio.sleep(40)

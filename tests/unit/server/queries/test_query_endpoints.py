@@ -13,14 +13,13 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import PermissionDeniedError, QueryNotFoundError
 from proconsul.domain.kv.session import Session, SessionRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.queries.endpoints import PreparedQueryEndpoints, prepared_queries
-from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import ServerInMemory, may, only_ok

@@ -10,11 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
 from proconsul.server.replication.fingerprint import FINGERPRINT
-from proconsul.server.replication.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
+from proconsul.server.replication.replicator import TOKEN_RULES, remedy_for
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated
 
@@ -56,7 +56,9 @@ async def test_a_wiped_primary_erases_nothing(setup: str, recovery: str) -> None
             await asyncio.sleep(10)
             assert pair.secondary.rows() == rows
             problems = pair.secondary.problems()
-            assert all(FOREIGN_PRIMARY in problems[kind] for kind in pair.secondary.loops)
+            assert all(
+                ForeignPrimaryError.MESSAGE in problems[kind] for kind in pair.secondary.loops
+            )
             await pair.restart_secondary()
         assert ("federation-state", "dc2") in pair.primary.rows(), "it has a route back to us"
         if recovery == "restore":

@@ -14,6 +14,7 @@ from proconsul.cluster.server_members import servers_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.promotion import (
     MANUAL_PROCEDURE,
     PromoteRequest,
@@ -115,7 +116,9 @@ class Planner:
             else (),
         )
 
-    async def _inspect(self, to: Destination, request: PromoteRequest) -> ServerFacts | str | None:
+    async def _inspect(
+        self, to: Destination, request: PromoteRequest
+    ) -> ServerFacts | RemoteError | None:
         """Returns a server's facts, the error with which it responded, or None if it did not."""
         if to.datacenter == self._identity.datacenter:  # gossip gave us its WAN address
             to = next((s for s in self._routes.servers(to.datacenter) if s.node == to.node), to)
@@ -125,7 +128,7 @@ class Planner:
             await self._exchange.fetch(to)
             return await self._exchange.call(to, methods.FEDERATION_INSPECT, request)
         except RemoteError as error:
-            return str(error)
+            return error
         except (ProconsulError, TimeoutError):
             return None
 
@@ -133,7 +136,7 @@ class Planner:
         self,
         request: PromoteRequest,
         members: list[Member],
-        responses: Mapping[Destination, ServerFacts | str | None],
+        responses: Mapping[Destination, ServerFacts | RemoteError | None],
     ) -> Iterator[tuple[str, bool]]:
         """Yields each finding about the software and settings, and whether it is a reason to refuse."""
         target, primary = request.target, self._identity.primary_datacenter
@@ -149,7 +152,7 @@ class Planner:
                     (f"{name} {text}", is_party) for text in self._problems(request, server, facts)
                 )
             elif facts is not None:
-                is_old = "can't find" in facts
+                is_old = isinstance(facts, UnknownMethodError)
                 remedy = "upgrade it first" if is_old else "use a global token"
                 yield f"{name} cannot be inspected ({facts}): {remedy}", is_old or is_party
         if consul:
@@ -163,7 +166,7 @@ class Planner:
         self,
         request: PromoteRequest,
         members: list[Member],
-        responses: Mapping[Destination, ServerFacts | str | None],
+        responses: Mapping[Destination, ServerFacts | RemoteError | None],
     ) -> Iterator[tuple[str, bool]]:
         """Yields the findings about servers and datacenters that are absent or not ready."""
         target, primary = request.target, self._identity.primary_datacenter
@@ -235,7 +238,7 @@ class Planner:
             yield f"is not in sync ({problem}): {remedy_for(problem)}"
 
     def _may_be_missing(
-        self, responses: Mapping[Destination, ServerFacts | str | None]
+        self, responses: Mapping[Destination, ServerFacts | RemoteError | None]
     ) -> Iterator[str]:
         for kind, loop in sorted(self._replicators.items()):
             status = loop.status

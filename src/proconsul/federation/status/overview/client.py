@@ -8,18 +8,12 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from proconsul.domain import errors
 from proconsul.domain.base import prepared
-from proconsul.domain.errors import NO_PATH_TO_DATACENTER
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest, ServerHistory
-from proconsul.domain.federation.states import (
-    CANNOT_REPORT,
-    UNKNOWN_SERVER,
-    ServerReport,
-    ServerReportRequest,
-)
+from proconsul.domain.federation.states import ServerReport, ServerReportRequest
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.federation.status.causes import is_denial
 from proconsul.federation.status.collector import SERVERS_MAX
 from proconsul.federation.status.overview import findings
 from proconsul.federation.status.overview.findings import Problem
@@ -143,9 +137,9 @@ class ProbeClient:
                 response = await self.rpc(method, request)
                 return ProbeResult(response)
         except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
-            message = str(error) or f"silent for {timeout_s:g} s"
-        datacenter = getattr(request, "datacenter", "") or self.home
-        return ProbeResult(problem=_problem(asked, message, self.home, datacenter))
+            datacenter = getattr(request, "datacenter", "") or self.home
+            cause = error if str(error) else TimeoutError(f"silent for {timeout_s:g} s")
+            return ProbeResult(problem=_problem(asked, cause, self.home, datacenter))
 
 
 def leader_of(peers: list[RaftServer]) -> str:
@@ -153,22 +147,22 @@ def leader_of(peers: list[RaftServer]) -> str:
     return next((peer.node for peer in peers if peer.leader), "")
 
 
-def _problem(asked: str, error: str, home: str, datacenter: str) -> Problem:
-    if is_denial(error):
+def _problem(asked: str, error: Exception, home: str, datacenter: str) -> Problem:
+    if isinstance(error, errors.AccessDeniedError):
         remedy = 'Use a global token that has operator = "read" there.'
         return Problem(findings.DENIED, f"{asked} refuses the token: {error}", remedy)
-    if CANNOT_REPORT in error:
+    if isinstance(error, errors.CannotReportError):
         remedy = "Look at it from a server of proconsul, or migrate it."
         return Problem(findings.CANNOT_PROBE, f"{asked} cannot report: {error}", remedy)
-    if "rpc: can't find" in error:
+    if isinstance(error, errors.UnknownMethodError):
         reason = f"The request for {asked} reached a server of Consul or of an older proconsul."
         remedy = "Ask a server of proconsul directly, or upgrade the servers."
         return Problem(findings.CANNOT_PROBE, reason, remedy)
     reason = f"{asked} does not answer: {error}"
     remedy = "Compare the name with `proconsul members -wan`, and start servers that have failed."
-    if UNKNOWN_SERVER in error:
+    if isinstance(error, errors.UnknownServerError):
         return Problem(findings.NO_SUCH_SERVER, reason, remedy)
-    if NO_PATH_TO_DATACENTER in error:
+    if isinstance(error, errors.NoPathToDatacenterError):
         return Problem(findings.NO_SUCH_DATACENTER, reason, remedy)
     if datacenter == home:
         remedy = "Start the servers that `proconsul members` lists as failed, or read their logs."

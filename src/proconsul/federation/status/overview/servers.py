@@ -11,7 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.domain.federation.states import CANNOT_REPORT
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import CannotReportError
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator.types import RaftServer
 from proconsul.federation.status.collector import SERVERS_MAX
@@ -114,7 +115,7 @@ def _server(
     )
     if health:
         # proconsul announces a version of Consul in gossip, so that number alone would mislead.
-        is_consul = problem is not None and CANNOT_REPORT in problem.reason
+        is_consul = problem is not None and is_error(problem.reason, CannotReportError)
         version = f"Consul {health.version}" if is_consul else ""
         row = replace(row, health=HealthRow.of(health), version=version)
     if own := reply.value:

@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
+from proconsul.domain.error_decoder import wrap_error
+from proconsul.domain.errors import DomainError, RetryElsewhereError
 from proconsul.federation.status.overview.client import ProbeClient
 from proconsul.federation.status.overview.live_matrix import REFRESH_S, LiveMatrix
 from proconsul.federation.status.overview.servers import ServerOverviews
@@ -54,7 +55,9 @@ class Viewers:
         if len(self._viewers) >= TOKENS_MAX:
             idle = [key for key, viewer in self._viewers.items() if not viewer.requests]
             if not idle:
-                raise DomainError(f"{TOKENS_MAX} tokens follow the federation: {RETRY_ELSEWHERE}")
+                raise wrap_error(
+                    f"{TOKENS_MAX} tokens follow the federation", RetryElsewhereError(), DomainError
+                )
             del self._viewers[idle[0]]
         client = ProbeClient(self._rpc, token, self._home)
         timeline = SingleFlight.of_task(

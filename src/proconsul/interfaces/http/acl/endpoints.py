@@ -11,7 +11,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import ACL_DISABLED, ACL_NOT_FOUND
+from proconsul.domain.error_decoder import AclRowMissingError
+from proconsul.domain.errors import AclDisabledError, AclNotFoundError, BootstrapClosedError
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
@@ -30,15 +31,13 @@ from proconsul.util.errors import ProconsulError
 R = TypeVar("R")
 AsyncHandler = Callable[[HttpApi, ApiRequest], Coroutine[Any, Any, Response]]
 
-BOOTSTRAP_NOT_ALLOWED = "ACL bootstrap no longer allowed"
-
 
 def with_acls(handler: AsyncHandler) -> AsyncHandler:
     """Returns a handler that answers 401 while ACLs are disabled."""
 
     async def guarded(api: HttpApi, req: ApiRequest) -> Response:
         if not api.config.acls_enabled:
-            return text_response(401, ACL_DISABLED)
+            return text_response(401, AclDisabledError.MESSAGE)
         return await handler(api, req)
 
     return guarded
@@ -71,13 +70,13 @@ async def call_acl(
 def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
     """Returns a token as JSON. A missing one gets 403 as in Consul, although its changelog says 404."""
     if row is None:
-        raise HttpError(403, f"token does not exist: {ACL_NOT_FOUND}", api.meta(out))
+        raise HttpError(403, f"token does not exist: {AclNotFoundError.MESSAGE}", api.meta(out))
     return api.json(req, json_view(row), api.meta(out))
 
 
 def not_found(noun: str, head: bytes = b"") -> HttpError:
     """Returns the 404 for a read of a row that does not exist."""
-    return HttpError(404, f"Requested {noun} does not exist: {ACL_NOT_FOUND}", head)
+    return HttpError(404, f"Requested {noun} does not exist: {AclNotFoundError.MESSAGE}", head)
 
 
 def require_templates_kept(
@@ -98,9 +97,7 @@ async def delete_row(
     """Deletes a row, which errors call `noun`. Servers give an empty response if it did not exist."""
     try:
         deleted = await api.agent.rpc(method, request)
-    except ProconsulError as error:
-        if f"does not exist: {ACL_NOT_FOUND}" not in str(error):  # today's Consul says so instead
-            raise
+    except AclRowMissingError:
         deleted = False
     if not deleted:
         raise HttpError(404, f"Cannot find {noun} to delete")
@@ -123,10 +120,8 @@ async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
     )
     try:
         token = await api.agent.rpc(methods.ACL_BOOTSTRAP_TOKENS, request)
-    except ProconsulError as error:
-        if BOOTSTRAP_NOT_ALLOWED in str(error):
-            raise HttpError(403, f"Permission denied: {error}") from error
-        raise
+    except BootstrapClosedError as error:
+        raise HttpError(403, f"Permission denied: {error}") from error
     return api.json(req, {"ID": token.secret_id} | json_view(token))
 
 
@@ -269,7 +264,7 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLTokenGetRequest(token_id=req.rest, token_id_type=t.ID_ACCESSOR, **options)
     out = await call_acl(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
-        raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
+        raise HttpError(403, AclNotFoundError.MESSAGE, api.meta(out))
     if not out.token.rules:
         text = "The specified token does not have any rules set"
         raise HttpError(500, text, api.meta(out))

@@ -15,7 +15,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.api.json_decode import decode_json
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED
+from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl.endpoints import call_acl
@@ -75,7 +75,7 @@ async def clone(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/clone/:secret"""
     out = await _get(api, req)
     if not out.acls:
-        raise HttpError(403, PERMISSION_DENIED, api.meta(out))
+        raise HttpError(403, PermissionDeniedError.MESSAGE, api.meta(out))
     copy = replace(out.acls[0], id="")
     request = r.ACLRequest(op="set", acl=copy, **_primary(api), token=api.token(req))
     return api.json(req, {"ID": await call_acl(api, methods.ACL_APPLY, request)}, api.meta(out))
@@ -104,7 +104,7 @@ def _primary(api: HttpApi) -> dict[str, str]:
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/token/:kind"""
     if not api.config.acls_enabled:
-        return text_response(401, ACL_DISABLED)
+        return text_response(401, AclDisabledError.MESSAGE)
     (await api.agent.access.authorizer(api.token(req))).require("agent:write", api.config.node_name)
     with decode_errors("Request decode failed"):
         read = partial(parse_fields, go_type="api.AgentToken", token="")

@@ -11,12 +11,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.effective import effective_permissions
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.errors import (
-    AclNotFoundError,
-    DomainError,
-    PermissionDeniedError,
-    is_permission_denied,
-)
+from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
 from proconsul.interfaces.http.acl.endpoints import refused
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
@@ -27,7 +22,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.workers import compute
 from proconsul.util.defaults import ANONYMOUS_SECRET
-from proconsul.util.errors import ProconsulError
 
 
 async def permissions(api: HttpApi, req: ApiRequest) -> Response:
@@ -73,10 +67,8 @@ async def _other_token(api: HttpApi, accessor: str, options: dict[str, Any]) -> 
     request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
     try:
         out = await api.agent.rpc(methods.ACL_TOKEN_READ, request)
-    except ProconsulError as error:
-        if is_permission_denied(error):
-            raise PermissionDeniedError('the token needs acl = "read"') from None
-        raise
+    except PermissionDeniedError:
+        raise PermissionDeniedError('the token needs acl = "read"') from None
     if out.token is None:
         raise HttpError(404, f"No token in {request.datacenter} has this accessor")
     return out.token

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.federation.status.overview.live_matrix import DATACENTERS_MAX, LiveMatrix
 from proconsul.federation.status.overview.viewers import TOKENS_MAX, Viewers
@@ -104,7 +105,7 @@ async def test_a_cut_off_replica_has_no_known_lag(servers: Servers, live: LiveMa
 async def test_servers_of_consul_at_home_limit_all_views(
     servers: Servers, live: LiveMatrix
 ) -> None:
-    servers.errors[methods.INTERNAL_FEDERATION_SURVEY] = DomainError("rpc: can't find method")
+    servers.errors[methods.INTERNAL_FEDERATION_SURVEY] = remote_error("rpc: can't find method")
     matrix = (await live.get(0, 0))[1]
     assert matrix.state == "unknown"
     assert {(row.view, len(row.servers)) for row in matrix.datacenters} == {("limited", 3)}

@@ -1,0 +1,152 @@
+"""Recovers the class of an error from its message. No other module searches the messages of agents.
+
+As in Go, a message is a chain: each function that wraps an error puts its own text and ": " in front. The
+class is that of the first link that begins with a known message. Consul searches the whole text instead, so
+that a key named "No cluster leader" changes how it handles an error. Here, quoted text never counts, nor does
+the detail of a known error. An unquoted value that is a link of an unknown error can still pass for a cause.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import TypeVar, cast
+
+from proconsul.domain import errors
+from proconsul.util.errors import ProconsulError, RemoteError
+
+ErrorT = TypeVar("ErrorT", bound=Exception)
+
+CHARS_MAX = 2048
+"""How much of each end of a message is searched. The middle of a longer one is a value from the request."""
+
+
+class NotExecutedError(ProconsulError):
+    """The server refused the call before it began, or could not connect to the server to forward it to."""
+
+
+class ConnectionEndedError(ProconsulError):
+    """The server forwarded the call, and that connection was closed (`lib.IsErrEOF`)."""
+
+
+class UndecidedError(ProconsulError):
+    """The server does not know whether a write took effect, but its message does not say so."""
+
+
+class LeadershipLostError(UndecidedError):
+    """The leader was deposed while it committed a write."""
+
+
+class TransactionDoneError(ProconsulError):
+    """A transaction was committed, but its results are too large for a response."""
+
+
+class AclRowMissingError(ProconsulError):
+    """The `AclNotFoundError` of today's Consul is about the requested row, and not the caller's token."""
+
+
+class ProtocolConflictError(ProconsulError):
+    """A config entry does not fit the protocol of a service."""
+
+
+class UnsupportedRowsError(ProconsulError):
+    """A secondary cannot store or apply some rows of the primary."""
+
+
+class GossipEncryptionError(ProconsulError):
+    """A join failed because the gossip keys differ, or because only one side has a key."""
+
+
+class GossipKeyError(GossipEncryptionError):
+    """One side of a join lacks the other's primary gossip key."""
+
+
+_CALLING = "rpc error making call: "
+"""A server of Consul puts this before the error of a call that it has forwarded."""
+
+CAUSES: tuple[type[errors.KnownError], ...] = (
+    errors.DeposedError, errors.NoLeaderError, errors.NoServersError, errors.UnknownServerError,
+    errors.NoPathToDatacenterError, errors.DatacenterNotAvailableError,
+    errors.NotReadyForConsistentReadsError, errors.IllFormedMethodError, errors.UnknownMethodError,
+    errors.RateExceededError, errors.RetryElsewhereError, errors.RetryLaterError,
+    errors.RateLimitedError, errors.OverloadedError, errors.OverBudgetError,
+    errors.MeshWriteDeniedError, errors.PermissionDeniedError, errors.AclNotFoundError,
+    errors.RootDeniedError, errors.BootstrapClosedError, errors.EnrolmentRefusedError,
+    errors.AclDisabledError, errors.ConnectDisabledError,
+    errors.QueryNotFoundError, errors.IntentionNotFoundError, errors.IntentionOperationError,
+    errors.UnknownServiceError, errors.UnknownCheckError, errors.UnknownKindError,
+    errors.ProviderStateError, errors.RestoreError, errors.LeaderActionsError,
+    errors.ForeignPrimaryError,
+)  # fmt: skip
+"""An error has at most one of these classes. Here and below, a subclass stands before its base."""
+
+_TRAITS: dict[type[ProconsulError], str] = {
+    errors.OutcomeUnknownError: f"; {errors.OutcomeUnknownError.SUFFIX}",
+    errors.CannotReportError: f", and {errors.CannotReportError.SUFFIX}",
+    errors.InvalidUuidError: "UUID",
+    errors.CaNotReadyError: "internal error: CA |not initialized",
+    NotExecutedError: rf"^({_CALLING})?(rpc error getting client: |(node is not the leader"
+    rf"|leadership transfer in progress|{errors.RetryElsewhereError.MESSAGE})\Z)",
+    ConnectionEndedError: r": EOF\Z|stream closed|session shutdown",
+    LeadershipLostError: "leadership lost while committing log",
+    UndecidedError: "timed out waiting for raft apply|raft is already shutdown"
+    f"|^{_CALLING}(?s:.*)(EOF|stream closed|stream reset|session shutdown|connection reset|timeout)",
+    TransactionDoneError: "the transaction is done",
+    AclRowMissingError: f"does not exist: {errors.AclNotFoundError.MESSAGE}",
+    ProtocolConflictError: "permit advanced routing|inconsistent protocols|listener protocol",
+    UnsupportedRowsError: "cannot store|cannot apply",
+    GossipKeyError: "No installed keys could decrypt the message",
+    GossipEncryptionError: "[Rr]emote state is",
+}
+"""These have no fixed message. An error also gets each class whose pattern it contains, except a denial."""
+
+_QUOTED = r""""(?<![\w\\]")(?:[^"\\]++|\\.)*+"|'(?<!\w')[^']*+'"""
+_LINK = rf"(?:^|[:;*] |desc = )({'|'.join(re.escape(cause.MESSAGE) for cause in CAUSES)})"
+"""Links also follow the `*` of go-multierror, and the `desc =` of gRPC."""
+_BY_MESSAGE = {cause.MESSAGE: cause for cause in CAUSES}
+
+
+def decode_error(message: str, origin: type[ErrorT]) -> ErrorT:
+    """Returns an error with this message that is an `origin`, and also of the classes that the message names.
+
+    It calls no `__init__`, since each class would build its own message there.
+    """
+    return _instance(message, _classes(message), origin)
+
+
+def remote_error(message: str) -> RemoteError:
+    """Returns the error in the response of an RPC, so that `except` catches it like a local one."""
+    return decode_error(message, RemoteError)
+
+
+def is_error(message: str, kind: type[ProconsulError]) -> bool:
+    """Returns True if a message in a report or in a record is that of an error of this class."""
+    return any(issubclass(found, kind) for found in _classes(message))
+
+
+def wrap_error(prefix: str, cause: Exception, origin: type[ErrorT]) -> ErrorT:
+    """Returns an `origin` with the message "prefix: cause" and the classes of `cause`, like Go's `%w`."""
+    kept = (kind for kind in (*CAUSES, *_TRAITS) if isinstance(cause, kind))
+    return _instance(f"{prefix}: {cause}", kept, origin)
+
+
+def _classes(message: str) -> list[type[ProconsulError]]:
+    text = re.sub(_QUOTED, '""', message)
+    if len(text) > 2 * CHARS_MAX:
+        text = f"{text[:CHARS_MAX]}...{text[-CHARS_MAX:]}"
+    causes = [_BY_MESSAGE[link[1]]] if (link := re.search(_LINK, text)) else []
+    if causes and issubclass(causes[0], errors.PermissionDeniedError):
+        return [*causes]
+    return [*causes, *(trait for trait, pattern in _TRAITS.items() if re.search(pattern, text))]
+
+
+def _instance(message: str, classes: Iterable[type[Exception]], origin: type[ErrorT]) -> ErrorT:
+    bases = (*classes, origin)
+    kind = origin if len(bases) == 1 else cast("type[ErrorT]", _subclass(bases))
+    return kind.__new__(kind, message)
+
+
+@lru_cache(256)
+def _subclass(bases: tuple[type[Exception], ...]) -> type[Exception]:
+    return type(bases[0].__name__, bases, {})
