@@ -33,8 +33,8 @@ from bench.sizing.simulated_client import INSTANCES, SimulatedClient, handshake_
 from bench.table.quorum import put
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
+from proconsul.settings.agent import AgentConfig
 from proconsul.testing.certs import TestAuthority
 
 HOST = "127.60.0.1"

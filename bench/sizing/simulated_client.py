@@ -15,20 +15,21 @@ from functools import cache
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import CoordinateSender
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.app import build
+from proconsul.app.gossip import lan_settings
 from proconsul.cluster.router import AREA_LAN
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.config.model import AgentConfig
+from proconsul.config.runtime import RuntimeConfig
+from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.coordinate import Coordinate
 from proconsul.domain.catalog.types import PASSING, HealthCheck, NodeService, Weights
 from proconsul.domain.options import ServiceSpecificRequest
@@ -38,6 +39,7 @@ from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.runtime.loops import LoopThread
+from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
@@ -87,19 +89,24 @@ class SimulatedClient:
         self._count, self._token = count, token
         name, address = f"n{number}", f"127.60.{1 + number // 250}.{1 + number % 250}"
         identity = replace(build.identity(config), node_name=name, node_id=str(uuid.uuid4()))
-        client = replace(
-            build.client_config(config), identity=identity, rpc_source=address, data_dir=None
-        )
+        addresses = replace(config.addresses, advertise=address, rpc_bind=(address, 0), tagged={})
+        own = replace(config, addresses=addresses, data_dir="")
+        self._settings = RuntimeConfig(**asdict(own), identity=identity)
         position = Coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
         pool = SimpleNamespace(member_count=lambda: count, coordinate=lambda: position)
         with patch.multiple("proconsul.agent.client", make_pool=lambda *_, **__: pool, **_SHARED):
-            self._core = ClientCore(client, build.tls_config(config), _METRICS, CallLimit(_METRICS))
-        self._settings = AgentSettings(identity, is_server=False, address=address)
+            self._core = ClientCore(
+                self._settings,
+                lan_settings(config),
+                tls_config(config),
+                _METRICS,
+                CallLimit(_METRICS),
+            )
         self._tokens, self._state = AgentTokens(), LocalState(name, update_interval_s=0)
         self._tokens.load(dict.fromkeys(AgentTokenKind, token), {})
         self.sync = AntiEntropy(
             NodeIdentity.of(self._settings), self._state, self._core.call, self._tokens, _RNG,
-            self._settings.anti_entropy_s, lambda: count,
+            self._settings.ae_interval_s, lambda: count,
         )  # fmt: skip
         self.services = [f"s{(number + offset) % count}" for offset in range(INSTANCES)]
         self.watched = [f"s{other}" for other in random.sample(range(count), WATCHES)]
@@ -124,7 +131,7 @@ class SimulatedClient:
         )
         group.create_task(sender.run())
         # In a datacenter that has run for long, the comparisons are spread evenly.
-        mean_s = 1.5 * self._settings.anti_entropy_s * scale_factor(self._count)
+        mean_s = 1.5 * self._settings.ae_interval_s * scale_factor(self._count)
         asyncio.get_running_loop().call_later(random.uniform(0, mean_s), self.sync.trigger_full)
 
     def change(self, service: str) -> None:

@@ -1,61 +1,34 @@
-"""The agent's settings. Whether a reload applies one is found by changing it, and asking `config.reload`."""
+"""The agent's settings, from their declarations and docstrings in `proconsul.settings`."""
 
 from __future__ import annotations
 
-import json
+import ast
+import inspect
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from fnmatch import fnmatchcase
-from functools import cache, reduce
+import textwrap
+from collections.abc import Iterator, Mapping
+from functools import cache
+from itertools import pairwise
 from typing import Any, NamedTuple
 
-from proconsul.config import support
+from proconsul.config import tls, unused
 from proconsul.config.agent_flags import _KEYS as FLAGS
-from proconsul.config.build import Builder
-from proconsul.config.defaults import default_source
-from proconsul.config.merge import merge
-from proconsul.config.model import AgentConfig
-from proconsul.config.reload import Changes, reloadable
-from proconsul.config.schema import CHECK, ROOT, SERVICE, ListOf, MapOf, ValueKind
-from proconsul.config.sources import parse_text
-from proconsul.util.errors import ConfigError
+from proconsul.config.schema import (
+    CHECK,
+    ROOT,
+    SERVICE,
+    SETTINGS,
+    TLS_PORTS,
+    ListOf,
+    MapOf,
+    ValueKind,
+)
+from proconsul.settings.declare import Declaration
 from proconsul.util.goduration import format_duration
 from scripts.references import markdown as md
 
-FILE = "config/reference/settings.toml"
-_SAMPLES: dict[str, list[Any]] = {
-    "bool": [True, False],
-    "int": [7, 30000],
-    "float64": [7.0],
-    "duration": ["77h"],
-    "string": ["10.0.0.7", "fd00::7", "A" * 32, "http://a", "0640"],
-    "list of strings": [["10.0.0.7"], ["+a"], ["/a"]],
-    "map of strings": [{"a": "b"}],
-    "map of durations": [{"a": "7s"}],
-    "map": [{"a": "b"}],
-    "list of maps": [[{"kind": "mesh"}]],
-    "list of blocks": [[{"name": "a"}], [{"name": "a", "ttl": "7s"}]],
-}
-"""Values of each type, of which one should be valid for a setting and differ from its default."""
-_CERTIFICATE = {"cert_file": "a", "key_file": "a"}
-_S3 = "snapshot_agent.aws_storage."
-_PREREQUISITES: dict[str, dict[str, Any]] = {
-    "addresses.": _CERTIFICATE | {"ports.https": 1, "ports.grpc": 2, "ports.grpc_tls": 3},
-    "audit.sink.": {"audit.enabled": True},
-    "audit.rpc_enabled": {"audit.enabled": True},
-    "audit.": {"audit.sink.NAME.path": "/a"},
-    "ports.": _CERTIFICATE,
-    "snapshot_agent.": {"server": True, "data_dir": "/a", "snapshot_agent.local_storage.path": ""},
-    _S3: {_S3 + name: "a" for name in ("s3_bucket", "access_key_id", "secret_access_key")},
-    f"{_S3}s3_kms_key": {f"{_S3}s3_enable_kms": True},
-    "syslog_facility": {"enable_syslog": True},
-    "tls.https.": _CERTIFICATE,
-    "tls.grpc.": _CERTIFICATE,
-    "ui_config.metrics_proxy.": {"ui_config.metrics_proxy.add_headers[].name": "a"},
-}
-"""The settings without which those with this prefix have no effect."""
-_DEFAULTS = merge([default_source()])
-_ZEROS = {"bool": False, "int": 0, "float64": 0, "duration": 0}
+TOPICS = "config/reference/topics.toml"
+_PORTS = ("the server port and connections to it", "HTTPS", "`ports.grpc_tls`")
 
 
 class Setting(NamedTuple):
@@ -65,6 +38,7 @@ class Setting(NamedTuple):
     key: str
     meaning: str
     default: str
+    reloadable: bool
 
 
 def _leaves(section: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
@@ -85,84 +59,62 @@ TYPES = dict(_leaves(ROOT))
 """The type of every setting, by its dotted key."""
 
 
-def build(key: str, value: Any = None) -> AgentConfig:
-    """Returns the configuration with only this setting and its prerequisites. Raises `ConfigError`."""
-    given: dict[str, Any] = {"bind_addr": "10.0.0.1"}
-    for prefix, others in _PREREQUISITES.items():
-        given |= others if key.startswith(prefix) else {}
-    if value is not None:
-        given[key] = value
-    tree: dict[str, Any] = {}
-    for path, item in given.items():
-        *parents, name = path.replace("[]", "").split(".")
-        reduce(lambda block, parent: block.setdefault(parent, {}), parents, tree)[name] = item
-    return _build(json.dumps(tree))
-
-
-@cache
-def _build(file: str) -> AgentConfig:
-    merged = merge([default_source(), parse_text(file, "json", "file")])
-    return Builder(merged, [], interfaces=list, hostname=lambda: "host").build()
-
-
-@cache
-def effect(key: str) -> Changes:
-    """Returns the fields that the setting changes."""
-    for value in _SAMPLES.get(TYPES[key], ()):
-        try:
-            changes = reloadable(build(key), build(key, value))
-        except ConfigError:
-            continue
-        if any(changes):
-            return changes
-    return Changes([], [])
-
-
-def matching(patterns: Iterable[str]) -> list[str]:
-    """Returns the keys that equal or match a pattern, or are below it. A pattern without any stays."""
-    keys = []
-    for pattern in patterns:
-        found = [key for key in TYPES if fnmatchcase(f"{key}.", f"{pattern}.*")]
-        keys += found or [pattern]
-    return keys
-
-
 def aliases() -> dict[str, str]:
     """Returns the present name of each older one."""
-    silent = md.read(FILE)["aliases"]
-    return silent | {old: silent.get(new, new) for old, new in support.DEPRECATED.items() if new}
+    return {old: key for key, field in SETTINGS.items() for old in field.keys[1:]}
 
 
-def settings() -> list[Setting]:
-    """Returns the settings in the order of their descriptions. Raises `DescriptionError`."""
-    topics = dict(md.read(FILE))
-    del topics["aliases"]
-    idle = set(matching([*topics.pop("ignored"), *support.WITHOUT_EFFECT, *support.UNSUPPORTED]))
-    found = []
-    for topic, descriptions in topics.items():
-        for name, description in descriptions.items():
-            pattern = f"{topic}.{name}" if topic in ROOT else name
-            keys = sorted(set(matching([pattern])) - idle) if "*" in name else [pattern]
-            found += [
-                Setting(topic, key, *md.meaning_and_default(description, _default(key)))
-                for key in keys
-                if name != "_"
-            ]
-    md.require_described(TYPES, [*idle, *aliases(), *(setting.key for setting in found)], FILE)
+@cache
+def _comments(group: type) -> dict[str, tuple[str, str]]:
+    """Returns the topic and the docstring of each field that has a docstring."""
+    source, found = textwrap.dedent(inspect.getsource(group)), {}
+    for field, after in pairwise(ast.parse(source).body[0].body):
+        if isinstance(field, ast.AnnAssign) and isinstance(after, ast.Expr):
+            above = "\n".join(source.splitlines()[: field.lineno])
+            topic = ["Other settings", *re.findall(r"# Topic: (.*)", above)][-1]
+            found[field.target.id] = topic, " ".join(after.value.value.split())
     return found
 
 
-def _default(key: str) -> str:
-    value = _DEFAULTS.get(key, _ZEROS.get(TYPES.get(key, "")))
-    if TYPES.get(key) == "duration":
-        value = re.sub(r"(?<=h)0m0s$|(?<=m)0s$", "", format_duration(value))
-    return md.literal(value)
+def describe(field: Declaration) -> Setting:
+    """Raises `DescriptionError` if the field has no docstring."""
+    key, comments = field.keys[0], _comments(field.group)
+    if field.name not in comments:
+        raise md.DescriptionError(f"In {field.group.__module__}: describe {key} in a docstring")
+    topic, docstring = comments[field.name]
+    meaning, _, default = docstring.removesuffix(".").partition(". Default: ")
+    topic = key.partition(".")[0] if "." in key else topic
+    return Setting(topic, key, meaning, default or _default(field), field.reloadable)
+
+
+def _default(field: Declaration) -> str:
+    if field.is_duration and field.type is float:
+        return md.literal(re.sub(r"(?<=h)0m0s$|(?<=m)0s$", "", format_duration(field.default)))
+    return md.literal(field.default)
+
+
+def settings() -> list[Setting]:
+    """Returns the settings in the order of their declarations. Raises `DescriptionError`."""
+    found = [describe(field) for field in SETTINGS.values()]
+    names = sorted(key.rpartition(".")[2] for key in SETTINGS if key.startswith("tls.defaults."))
+    for port, use in zip(TLS_PORTS, _PORTS, strict=True):
+        meaning = f"Overrides the default for {use}"
+        keys = [key for name in names if (key := f"tls.{port}.{name}") not in ignored()]
+        found += [Setting("tls", key, meaning, "as in `defaults`", True) for key in keys]
+    return found
+
+
+def ignored() -> dict[str, str]:
+    """Returns the keys that are accepted without a warning, with the reason. `*` is any port."""
+    outgoing = [f"tls.{port}.{name}" for port in TLS_PORTS[1:] for name in tls.OUTGOING]
+    reasons = {key.replace(".defaults.", ".*."): why for key, (_, why) in unused.IGNORED.items()}
+    return reasons | dict.fromkeys(outgoing, "It applies only between agents")
 
 
 def _row(setting: Setting) -> list[str]:
-    key, changes, renamed = setting.key, effect(setting.key), aliases()
+    key, renamed = setting.key, aliases()
     flags = [f"flag `-{flag}`" for flag, target, _ in FLAGS if renamed.get(target, target) == key]
-    reload = "reloadable" if changes.reloadable and not changes.needs_restart else ""
+    reload = "reloadable" if setting.reloadable else ""
     type_name = TYPES[key].replace("float64", "number")
     return [md.name_cell([key], type_name, setting.default, reload, *flags), setting.meaning]
 
@@ -175,19 +127,19 @@ def _reasons(title: str, reasons: Mapping[str, str]) -> str:
 def render() -> Iterator[str]:
     """Yields the blocks of the page."""
     described = settings()
-    for topic in dict.fromkeys(setting.topic for setting in described):
+    for topic in dict.fromkeys([*md.read(TOPICS), *(setting.topic for setting in described)]):
         yield f"## {md.code(topic) if topic in ROOT else topic}"
-        yield md.read(FILE)[topic].get("_", "")
+        yield md.read(TOPICS).get(topic, "")
         rows = (_row(setting) for setting in described if setting.topic == topic)
         yield md.table(("Setting", "Meaning"), rows)
     yield "## Older names"
-    yield "They still work. If both names are set, the present one counts."
+    yield "They still work. If both names are set, the present one counts, but lists are joined."
     yield _reasons("Present name", {old: md.code(new) for old, new in aliases().items()})
     yield "## Refused settings"
     yield "An agent does not start with these, because they promise something that it does not do."
-    yield _reasons("Remedy", support.UNSUPPORTED)
+    yield _reasons("Remedy", {key: why for key, (_, why) in unused.UNSUPPORTED.items()})
     yield "## Settings without effect"
     yield "An agent starts with these, and names them in one warning."
-    yield _reasons("Consequence", support.WITHOUT_EFFECT)
+    yield _reasons("Consequence", {key: why for key, (_, why) in unused.WITHOUT_EFFECT.items()})
     yield "These have no effect either, and are not part of that warning."
-    yield _reasons("Reason", md.read(FILE)["ignored"])
+    yield _reasons("Reason", ignored())

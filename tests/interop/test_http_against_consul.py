@@ -25,13 +25,13 @@ import pytest
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.rpc.table import Method
 from proconsul.testing.ports import free_port
 from proconsul.testing.trees import as_of_1_8
 from tests.interop.agent_support import OURS, Agents, read_body, ready, until
 from tests.support.blocking import run_blocking
+from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 
 pytestmark = pytest.mark.peer
@@ -212,9 +212,7 @@ class BackedAgent(FakeAgent):
 
 
 def ours(consul: Consul, method: str, target: str, body: str = "") -> Reply:
-    api = build_api(
-        BackedAgent(consul.rpc_port), HttpApiConfig(datacenter="dc1", node_name="vm", dev_mode=True)
-    )
+    api = build_api(BackedAgent(consul.rpc_port), runtime_config("vm", dev_mode=True))
 
     async def run() -> Response:
         request = Request(method, target.encode(), ("127.0.0.1", 1))

@@ -10,7 +10,6 @@ from typing import Any
 
 from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import HttpServer
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.net.stream import StreamError
@@ -20,6 +19,7 @@ from proconsul.util.errors import WireError
 from proconsul.wire import raft
 from tests.property.fuzz_inputs import GOLDEN, Target
 from tests.support.blocking import run_blocking
+from tests.support.configs import runtime_config
 from tests.support.memory_stream import memory_pair
 
 _SOURCE = ("127.0.0.9", 7946)
@@ -87,7 +87,7 @@ async def _http(data: bytes) -> None:
     from tests.support.http_fake_agent import FakeAgent
 
     agent: Any = FakeAgent()
-    api = build_api(agent, HttpApiConfig("dc1", "n1"))
+    api = build_api(agent, runtime_config())
     failures: list[dict[str, Any]] = []
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _loop, context: failures.append(context))

@@ -9,8 +9,8 @@ from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.interfaces.http.query import clean_path
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 
 QUICK = settings(max_examples=150, deadline=None)
@@ -33,7 +33,7 @@ JSON = st.recursive(
 @QUICK
 @given(st.binary(max_size=40), st.sampled_from(["GET", "PUT", "DELETE"]))
 async def test_any_target_is_answered(tail: bytes, method: str) -> None:
-    api = build_api(FakeAgent(), HttpApiConfig("dc1", "n1"))
+    api = build_api(FakeAgent(), runtime_config())
     answer = api(Request(method, b"/v1/kv/" + tail, ("127.0.0.1", 1)))
     answer = answer if isinstance(answer, Response) else await answer
     assert answer.status in {200, 301, 400, 404, 500}

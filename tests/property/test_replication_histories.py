@@ -266,7 +266,13 @@ class History:
 async def run_history(seed: int) -> None:
     rng = random.Random(seed)
     acl = rng.choice(
-        ({}, {}, {"default_policy": "allow"}, {"token_replication": False}, {"enabled": False})
+        (
+            {},
+            {},
+            {"default_policy": "allow"},
+            {"enable_token_replication": False},
+            {"enabled": False},
+        )
     )
     async with federated(seed, acl, ca_config=rng.choice(({}, {"ClusterID": MASTER}))) as pair:
         await History(pair, rng).run()

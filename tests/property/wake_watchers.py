@@ -16,11 +16,12 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.reads.agent_cache import types as cache_types
-from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import CacheOptions
 from proconsul.util.errors import ProconsulError
 from tests.property.wake_commands import IDS, Command
 from tests.property.wake_queries import BLOCKING, FIELDS, PATHS

@@ -26,9 +26,9 @@ from proconsul.net.http import Response
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, etag_of
-from proconsul.rpc.limits import Rates
 from proconsul.rpc.table import Method
 from proconsul.runtime import encoder
+from proconsul.settings.limits import Rates
 from proconsul.state.tables import Tables
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import encode_time

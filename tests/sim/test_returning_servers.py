@@ -11,7 +11,7 @@ from proconsul.raft.core.types import Config
 from proconsul.testing.raftsim.server import SimServer
 from proconsul.testing.raftsim.world import SimWorld
 
-DEFAULTS = Config.scaled()
+DEFAULTS = Config(5.0, 5.0, 2.5)  # with the default raft_multiplier
 SEEDS = range(1, 4)
 
 

@@ -7,12 +7,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.rpc.table import Method
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
+from proconsul.settings.acl import AclSettings
 from tests.support.endpoint_support import ServerInMemory
 
 NOW_NS = 1_700_000_000_000_000_000
@@ -31,11 +31,11 @@ class AclInMemory:
         """Calls to other datacenters."""
         self.server: Any = ServerInMemory()
         self.server.datacenter = datacenter
-        defaults = {"enabled": True, "default_policy": "deny", "token_replication": True}
+        defaults = {"enabled": True, "default_policy": "deny", "enable_token_replication": True}
         self.server.config = SimpleNamespace(
             acl=AclSettings(**{**defaults, **settings}),
             identity=Identity("n", "id", datacenter, "dc1"),
-            data_dir=data_dir,
+            state_dir=data_dir,
             replication_token=lambda: self.replication_token,
         )
         self.server.primary_appeared = Signal()

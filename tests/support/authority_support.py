@@ -28,6 +28,7 @@ from proconsul.rpc.table import Method
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationSource
 from proconsul.server.replication.source import Primary
+from proconsul.settings.services import Connect
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
@@ -42,9 +43,7 @@ class Datacenter:
         self.datacenter, self.index = name, 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
-            ca_provider="consul",
-            ca_config=initial,
-            connect_enabled=True,
+            connect=Connect(ca_provider="consul", ca_config=initial),
             replication_token=str,
         )
         self.remote: Datacenter = self

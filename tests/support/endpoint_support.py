@@ -8,6 +8,8 @@ from collections.abc import Callable
 from types import MethodType, SimpleNamespace
 from typing import Any
 
+from msgspec.structs import asdict
+
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.router import Router
@@ -20,7 +22,6 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.rpc import methods
-from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.catalog.endpoints import catalog
@@ -34,6 +35,7 @@ from proconsul.server.replication.source import Primary
 from proconsul.server.roles import RoleTracker
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.writers import Writers
+from proconsul.settings.limits import BlockingLimits
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
@@ -41,6 +43,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.blocking import run_blocking
+from tests.support.configs import runtime_config
 
 
 class Only:
@@ -94,15 +97,10 @@ class ServerInMemory:
         self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesInFlight(self.consistent_read))
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
-        self.config = ServerConfig(
-            identity,
-            None,
-            None,
-            address,
-            address,
-            None,
-            coordinate_update_s=0.001,  # type: ignore[arg-type]
+        common = runtime_config(
+            "s1", identity=identity, rpc_advertise=address, coordinate_update_period_s=0.001
         )
+        self.config = ServerConfig(**asdict(common), lan=None)  # type: ignore[arg-type]
         self.datacenter, self.blocking_limits = "dc1", BlockingLimits()
         self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
         self.consistent = 0

@@ -11,20 +11,19 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.app.server import Server
 from proconsul.cluster import tls_files
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.domain.enrolment.invitations import InvitationLine, InvitationSummary, InviteRequest
 from proconsul.domain.enrolment.machines import Applicant, Enrolment, token_kinds
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.net.tls_config import TlsConfig
 from proconsul.pki.agent_ca import new_key, signing_request
 from proconsul.rpc import methods
+from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.sni_gateway import SniGateway
 from proconsul.testing.waiting import until
@@ -63,11 +62,12 @@ class Cluster:
             lan=replace(lan, memberlist=replace(lan.memberlist, keyring=keyring)),
             wan=gossip(f"{name}.{datacenter}"),
             bootstrap=bootstrap,
-            agent_ca=True,
-            autopilot=replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=0),
-            acl=AclSettings(enabled=True, default_policy="deny", token_replication=True, **acl),
+            agent_ca_enabled=True,
+            server_stabilization_time_s=0,
+            acl=AclSettings(enabled=True, default_policy="deny", enable_token_replication=True),
+            **acl,
             replication_token=lambda: tokens["replication"],
-            tls=TlsConfig(
+            rpc_tls=TlsConfig(
                 ca_file=str(directory / defaults.AGENT_CA_FILE),
                 cert_file=certificate,
                 key_file=certificate,
@@ -96,7 +96,7 @@ class Cluster:
         return server, got
 
     async def add_gateway(self) -> SniGateway:
-        gateway = SniGateway({"server.dc1.consul": self.first.config.rpc_advertise})
+        gateway = SniGateway({"server.dc1.consul": self.first.config.addresses.rpc_advertise})
         host, port = await self._stack.enter_async_context(gateway.listening())
         meta = {"consul-wan-federation": "1"}
         service = NodeService(kind="mesh-gateway", service="mesh-gateway", port=port, meta=meta)
@@ -126,6 +126,6 @@ async def started_primary(tmp_path: Path) -> AsyncIterator[Cluster]:
         tokens = cluster.initial_tokens
         tls_files.create_first(tmp_path / "s1", AgentName("dc1", "s1", True, (LOOPBACK,)))
         cluster.first = await cluster.start(
-            "s1", "dc1", tokens, bootstrap=True, master_token=ROOT, initial_tokens=tokens
+            "s1", "dc1", tokens, bootstrap=True, master=ROOT, initial_tokens=tokens
         )
         yield cluster

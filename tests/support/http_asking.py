@@ -7,15 +7,15 @@ from typing import Any
 
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from tests.support.blocking import run_blocking
+from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 
 
 def make(agent: FakeAgent | None = None, **config: Any) -> tuple[HttpApi, FakeAgent]:
     agent = agent or FakeAgent()
-    return build_api(agent, HttpApiConfig(datacenter="dc1", node_name="n1", **config)), agent
+    return build_api(agent, runtime_config(**config)), agent
 
 
 async def ask(

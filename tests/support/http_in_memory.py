@@ -8,16 +8,12 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from msgspec.structs import replace
-
-from proconsul.acl.settings import AclSettings
 from proconsul.agent.call_limit import CallLimit
 from proconsul.app.server_core import ServerCore
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
@@ -25,12 +21,15 @@ from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.net.http import Request, Response
 from proconsul.rpc.conditional import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.table import EndpointTable
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.settings.acl import AclSettings
+from proconsul.settings.limits import Rates
+from tests.support.configs import changed, runtime_config
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.http_asking import ask
 
@@ -44,7 +43,7 @@ class HttpInMemory:
         self.context: Any = ServerInMemory()
         self.now_ns = 1_700_000_000_000_000_000
         settings = AclSettings(enabled=acls, default_policy="deny" if acls else "allow")
-        self.context.config = replace(self.context.config, acl=settings)
+        self.context.config = changed(self.context.config, acl=settings)
         self.context.unix_ns = lambda: self.now_ns
         self.context.contact = self.contact
         self.context.spawn = None
@@ -81,13 +80,13 @@ class HttpInMemory:
             contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
             reader=self.reader, access=SimpleNamespace(has_been_valid=bool, accessor=str),
         )  # fmt: skip
-        config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
+        config = runtime_config(default_token=lambda: self.default_token, acl_enabled=acls)
         self._api = build_api(agent, config)
         self.cache = ResponseCache(self._api, agent, lambda: self.default_token, bytes_max)
 
     def _add_other_subjects(self) -> None:
         context = self.context
-        context.config = replace(context.config, connect_enabled=True)
+        context.config = changed(context.config, connect_enabled=True)
         others = (
             access_control(context, self.tokens),
             certificate_authority(context, None),

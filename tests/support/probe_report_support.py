@@ -7,12 +7,13 @@ from typing import Any
 
 from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.operator.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
+from proconsul.domain.operator.types import RaftConfigurationResponse, RaftServer
 from proconsul.federation.status import reports
 from proconsul.federation.status.documents import encoded
 from proconsul.federation.status.overview.client import ProbeClient
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.settings.raft import DEFAULT_AUTOPILOT
 
 GATEWAY = "10.0.0.9:8443"
 PEERS = [RaftServer(node, node, leader=node == "s1", voter=True) for node in ("s1", "s2", "s3")]

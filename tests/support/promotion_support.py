@@ -9,22 +9,23 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.app.server import Server
 from proconsul.domain.federation.promotion import PromotionPlan
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.federation.primary.promotion.conflicts import saved
-from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.server.config import ServerConfig
+from proconsul.settings.acl import AclSettings, AclTokens
+from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+from tests.support.configs import changed
 from tests.support.server_support import gossip, identity, server_config
 
 MASTER = "11111111-2222-3333-4444-555555555555"
-ACL = AclSettings(enabled=True, default_policy="deny", token_replication=True)
+ACL = AclSettings(enabled=True, default_policy="deny", enable_token_replication=True)
 
 
 class Federation:
@@ -43,13 +44,13 @@ class Federation:
             self._directory / name,
             wan=gossip(f"{name}.{name}"),
             bootstrap=True,
-            raft=RaftConfig(0.05, 0.05, 0.05),
+            raft=RaftSection(0.05, 0.05, 0.05),
             connect_enabled=True,
-            acl=replace(ACL, master_token=MASTER) if name == "dc1" else ACL,
+            acl=replace(ACL, tokens=AclTokens(master=MASTER)) if name == "dc1" else ACL,
             replication_token=lambda: self.replication_tokens.get(name, MASTER),
         )
         own = identity(name, datacenter=name, primary_datacenter=primary)
-        server = Server(replace(config, identity=own, **self._settings, **settings), Metrics())
+        server = Server(changed(config, identity=own, **self._settings, **settings), Metrics())
         others = [host_port(other.wan.local().address) for other in self.servers.values()]
         self.servers[name] = server
         self._make_cuttable(name, server)

@@ -14,9 +14,6 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from msgspec.structs import replace
-
-from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain.acl import types as t
@@ -36,14 +33,17 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.routes import ServerRoutes
+from proconsul.settings.acl import AclSettings, AclTokens
+from proconsul.settings.limits import Rates
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 
 MASTER = "11111111-2222-3333-4444-555555555555"
@@ -61,7 +61,7 @@ class Datacenter(ServerInMemory):
         context: Any = self
         self._context, self._pair, self.datacenter = context, pair, name
         self.raft.leader = (pair.new_id(), "127.0.0.1:8300")
-        self.config = replace(
+        self.config = changed(
             self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
         )
         self.primary_appeared = Signal()
@@ -123,7 +123,7 @@ class Datacenter(ServerInMemory):
             rows["role", role.id] = role.name, role.policies or None
         for token in run_to_completion(store.acl.tokens(local=False, global_=True)).value:
             links = token.policies or None, token.roles or None
-            if self.config.acl.token_replication:
+            if self.config.acl.enable_token_replication:
                 rows["token", token.accessor_id, token.secret_id] = token.description, links
         for name, state in tables.federation_states.items():
             rows["federation-state", name] = state.updated_at_ns
@@ -205,9 +205,9 @@ class Pair:
 
     def __init__(self, seed: int, acl: dict[str, Any], **settings: Any) -> None:
         self.rng, self.token, self.is_cut = random.Random(seed), MASTER, False
-        acl = {"enabled": True, "default_policy": "deny", "token_replication": True, **acl}
+        acl = {"enabled": True, "default_policy": "deny", "enable_token_replication": True, **acl}
         self.settings = {
-            "acl": AclSettings(master_token=MASTER, **acl),
+            "acl": AclSettings(tokens=AclTokens(master=MASTER), **acl),
             "connect_enabled": True,
             "replication_token": lambda: self.token,
             **settings,

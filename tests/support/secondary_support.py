@@ -17,6 +17,7 @@ from proconsul.rpc.table import Method
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationStatus, RoundProgress
 from proconsul.server.replication.source import Primary
+from proconsul.settings.services import Connect
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from tests.support.blocking import run_blocking
@@ -39,7 +40,7 @@ class Secondary:
         self.applied: list[tuple[MessageType, Any]] = []
         self.config = SimpleNamespace(
             identity=SimpleNamespace(primary_datacenter="dc1", is_primary=self.is_primary),
-            connect_enabled=self.connect,
+            connect=Connect(enabled=self.connect),
             config_entries=self.entries,
             replication_token=lambda: "secret",
         )

@@ -6,19 +6,21 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
-from proconsul.agent.config import ClientConfig
 from proconsul.app.server import Server
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config
-from proconsul.raft.core.types import Config as RaftConfig
+from proconsul.net.tls_config import TlsConfig
 from proconsul.server.config import ServerConfig
+from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.ports import free_port
+from tests.support.configs import changed, runtime_config
 
 LOOPBACK = "127.0.0.1"
 
@@ -42,35 +44,37 @@ def gossip(name: str) -> GossipSettings:
 
 def server_config(name: str, data_dir: Path | None = None, **fields: object) -> ServerConfig:
     address = (LOOPBACK, free_port())
-    config = ServerConfig(
-        identity(name),
-        gossip(name),
-        None,
-        address,
-        address,
-        data_dir,
-        raft=RaftConfig(1.0, 1.0, 1.0),
-        rpc_hold_s=10.0,
-        leave_drain_s=0.05,
-        reconcile_s=0.2,
-        coordinate_update_s=0.1,
+    common = client_config(
+        name,
+        server=True,
+        rpc_bind=address,
+        rpc_advertise=address,
+        data_dir=str(data_dir or ""),
+        raft=RaftSection(1.0, 1.0, 1.0),
+        rpc_hold_timeout_s=10.0,
+        leave_drain_time_s=0.05,
+        coordinate_update_period_s=0.1,
     )
-    return replace(config, **fields)  # type: ignore[arg-type]
+    return changed(ServerConfig(**asdict(common), lan=gossip(name), reconcile_s=0.2), **fields)
 
 
-def client(name: str, **fields: object) -> ClientCore:
-    config = ClientConfig(identity(name), gossip(name), LOOPBACK, None, rpc_hold_s=4.0)
-    from proconsul.net.tls_config import TlsConfig
+def client_config(name: str, **fields: object) -> RuntimeConfig:
+    config = runtime_config(
+        name, identity=identity(name), rpc_bind=(LOOPBACK, 0), rpc_hold_timeout_s=4.0
+    )
+    return changed(config, **fields)
 
-    metrics = Metrics()
-    return ClientCore(replace(config, **fields), TlsConfig(), metrics, CallLimit(metrics))  # type: ignore[arg-type]
+
+def client(name: str, lan: GossipSettings | None = None, **fields: object) -> ClientCore:
+    config, metrics = client_config(name, **fields), Metrics()
+    return ClientCore(config, lan or gossip(name), TlsConfig(), metrics, CallLimit(metrics))
 
 
 @asynccontextmanager
 async def running(*cores: Server | ClientCore) -> AsyncIterator[None]:
     """Starts the agents, joins them to the first one, and closes them at the end."""
     configs = [core.config for core in cores if isinstance(core, Server)]
-    founders = [config for config in configs if config.bootstrap or config.data_dir is None]
+    founders = [config for config in configs if config.bootstrap or config.state_dir is None]
     assert len(founders) <= 1, "each server without a data directory begins a cluster of its own"
     try:
         for core in cores:

@@ -23,6 +23,7 @@ from proconsul.domain.mesh.requests import (
 )
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.rpc.methods import METHODS
+from proconsul.settings.acl import AclTokens
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
@@ -57,7 +58,11 @@ EXAMPLES: dict[str, dict[str, Any]] = {
 @asynccontextmanager
 async def leading_server(**settings: Any) -> AsyncIterator[Server]:
     """Yields the established leader of the primary `dc1`. By default, it does not retry a failed call."""
-    defaults = {"acl": replace(ACL, master_token=MASTER), "connect_enabled": True, "rpc_hold_s": 0}
+    defaults = {
+        "acl": replace(ACL, tokens=AclTokens(master=MASTER)),
+        "connect_enabled": True,
+        "rpc_hold_timeout_s": 0,
+    }
     server = Server(server_config("s1", **defaults | settings), Metrics())
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)

@@ -20,8 +20,7 @@ from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
-from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
 from proconsul.rpc.errors import DeadlineError
@@ -29,7 +28,9 @@ from proconsul.rpc.table import Call, EndpointTable
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.streaming.publisher import EventPublisher
+from proconsul.settings.limits import CacheOptions
 from proconsul.util.errors import ProconsulError
+from tests.support.configs import runtime_config
 from tests.support.http_in_memory import HttpInMemory
 
 ID = "11111111-1111-1111-1111-111111111111"
@@ -60,7 +61,7 @@ class ClientInMemory:
         )  # fmt: skip
         self.http = copy.copy(server)
         """Its `ask` and `lookup` go to the client."""
-        api = build_api(self.agent, HttpApiConfig("dc1", "c1", str, acls_enabled=True))
+        api = build_api(self.agent, runtime_config("c1", acl_enabled=True))
         self.agent.reader = server.reader
         self.http.cache = ResponseCache(api, self.agent, str)
 

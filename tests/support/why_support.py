@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
@@ -30,6 +29,7 @@ from proconsul.pki.ca import create_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
 from tests.support.blocking import run_blocking
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, registration
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -48,7 +48,7 @@ class Datacenter(ServerInMemory):
     def __init__(self, name: str) -> None:
         super().__init__()
         self.datacenter, self.primary_appeared = name, Signal()
-        self.config = replace(
+        self.config = changed(
             self.config, identity=Identity("s1", "i", name, name), connect_enabled=True
         )
         context: Any = self

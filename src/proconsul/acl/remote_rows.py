@@ -14,7 +14,6 @@ import math
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from proconsul.acl.settings import AclSettings
 from proconsul.domain import errors
 from proconsul.domain.acl.requests import (
     ACLPolicyBatchGetRequest,
@@ -27,6 +26,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.errors import TransportError
+from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError

@@ -14,7 +14,6 @@ from functools import lru_cache, partial
 from weakref import WeakValueDictionary
 
 from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
-from proconsul.acl.settings import AclSettings
 from proconsul.acl.token_rows import TokenRows, TokenSource
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, DownPolicy
@@ -23,6 +22,7 @@ from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.workers import compute
+from proconsul.settings.acl import AclSettings
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 from proconsul.util.throttle import LogDeduplicator

@@ -13,12 +13,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
-
 from proconsul.agent.access import Access
 from proconsul.agent.certificate_reporter import CertificateReporter
 from proconsul.agent.certificates import CertificateWatch
-from proconsul.agent.config import AgentSettings
+from proconsul.agent.checks.probes import check_tls
 from proconsul.agent.coordinates import CoordinateSender
 from proconsul.agent.core import AgentCore
 from proconsul.agent.events import FiredEvent, UserEvents
@@ -33,6 +31,8 @@ from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokenKind, AgentTokens
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
+from proconsul.config.reload import with_reloaded
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
@@ -42,6 +42,7 @@ from proconsul.mesh.connect import AgentConnect
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.runtime.clock import SystemClock
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
@@ -62,7 +63,7 @@ class Agent:
 
     def __init__(
         self,
-        settings: AgentSettings,
+        settings: RuntimeConfig,
         metrics: Metrics,
         core: AgentCore,
         tokens: AgentTokens,
@@ -90,7 +91,7 @@ class Agent:
         self.events = UserEvents(
             identity.node_name,
             lambda: self.local.services().values(),
-            self._execute if settings.remote_exec else None,
+            None if settings.disable_remote_exec else self._execute,
         )
 
     def _make_registrations(self) -> None:
@@ -98,7 +99,7 @@ class Agent:
         settings, core, tokens = self.settings, self.core, self.tokens
         node = settings.identity.node_name
         self.local = LocalState(
-            node, settings.check_update_interval_s, discard_output=settings.discard_check_output
+            node, settings.checks.update_interval_s, discard_output=settings.checks.discard_output
         )
         self.access = Access(node, core.acl, tokens, self.local)
         self.anti_entropy = AntiEntropy(
@@ -107,7 +108,7 @@ class Agent:
             core.call,
             tokens,
             self._rng,
-            settings.anti_entropy_s,
+            settings.ae_interval_s,
             core.lan.member_count,
         )
         self.registrations = Registrations(
@@ -119,6 +120,7 @@ class Agent:
             self._rng,
             self._clock,
             self.access.try_authorizer,
+            check_tls(settings, core.tls),
         )
         self.configured = ConfiguredDefinitions(
             self.registrations, self.local, lambda: self.tokens.registration
@@ -161,18 +163,12 @@ class Agent:
             identity.node_name, core, self.certificates.uses, leaves, self.scope
         )
 
-    def reconfigure(self, settings: AgentSettings) -> None:
+    def reconfigure(self, config: AgentConfig) -> None:
         """Applies those of the settings that a reload may change."""
-        self.settings = replace(
-            self.settings,
-            node_meta=settings.node_meta,
-            discard_check_output=settings.discard_check_output,
-            cache=settings.cache,
-            shown=settings.shown,
-        )
+        settings = self.settings = with_reloaded(self.settings, config)
         self.registrations.reconfigure(settings)
         self.cache.reconfigure(settings.cache)
-        self.anti_entropy.reconfigure(settings.node_meta)
+        self.anti_entropy.reconfigure(settings.catalog_meta)
 
     async def redefine(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
@@ -196,7 +192,7 @@ class Agent:
         self._synchronising = supervise("anti-entropy", self._synchronise)
         _ = supervise("reap-critical", self._remove_critical)
         _ = supervise("certificates", self.certificates.run)
-        if self.settings.coordinates:
+        if not self.settings.disable_coordinates:
             sender = CoordinateSender(
                 self.settings, self.core.lan, self.core.call, self._rng, self.tokens
             )
@@ -244,7 +240,7 @@ class Agent:
 
     async def _remove_critical(self) -> None:
         while True:
-            await asyncio.sleep(self.settings.check_reap_s)
+            await asyncio.sleep(self.settings.checks.reap_interval_s)
             await self.registrations.in_order(self.registrations.remove_critical)
 
     def _lan_event(self, event: PoolEvent) -> None:

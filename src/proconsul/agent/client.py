@@ -16,20 +16,20 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
-from proconsul.agent.config import ClientConfig
 from proconsul.agent.server_calls import ServerCalls
-from proconsul.cluster.pools import make_pool
+from proconsul.cluster.pools import GossipSettings, make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
+from proconsul.config.reload import with_reloaded
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Promotion
-from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
@@ -45,11 +45,11 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.etag import ConditionalReader
-from proconsul.rpc.limits import Rates
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -73,7 +73,8 @@ class ClientCore:
 
     def __init__(
         self,
-        config: ClientConfig,
+        config: RuntimeConfig,
+        lan: GossipSettings,
         tls: TlsConfig,
         metrics: Metrics,
         limit: CallLimit,
@@ -81,17 +82,17 @@ class ClientCore:
         self.config, self.metrics, self.limit = config, metrics, limit
         self.on_lan_event: Callable[[PoolEvent], None] = lambda _event: None
         identity = config.identity
-        secured = tls.has_ca or tls.has_certificate or config.auto_encrypt
+        secured = tls.has_ca or tls.has_certificate or config.auto_encrypt.tls
         self.tls = TlsContexts(tls) if secured else None
         self._rng = random.SystemRandom()
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
-        dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
+        dialer = DirectDialer(self.tls, identity.domain, config.addresses.rpc_bind[0])
         self.pool = ConnectionPool(dialer, metrics, batches=True)
         self._snapshots = SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")
         """Gossip has a thread of its own, so that other members get responses even if this agent is busy."""
-        self.lan = self._lan_pool()
+        self.lan = self._lan_pool(lan)
         self.wan: GossipPool | None = None
         self.federation: Federation | None = None
         self._scope = TaskScope("client")
@@ -104,23 +105,23 @@ class ClientCore:
         self._promotion = Promotion()
         self.acl = self._token_resolver()
         self.views: HealthViews | None = None
-        if config.use_views:
+        if config.use_streaming_backend:
             fetch = partial(self._ask_servers, methods.HEALTH_SERVICE_NODES)
             route = ViewRoute(identity.datacenter, self.router, self.pool, self.lan.member_count)
             self.views = HealthViews(
                 identity.datacenter, route.send, fetch, self._scope, config.blocking
             )
 
-    def _lan_pool(self) -> GossipPool:
+    def _lan_pool(self, lan: GossipSettings) -> GossipPool:
         config = self.config
         return make_pool(
-            config.lan,
-            SocketTransport(*config.lan.bind),
-            client_tags(config.identity, config.advertised_reconnect_s),
+            lan,
+            SocketTransport(*lan.bind),
+            client_tags(config.identity, config.advertise_reconnect_timeout_s),
             lan_merge(config.identity),
             self._event,
             log_name="serf.lan",
-            snapshot=config.data_dir / LAN_SNAPSHOT if config.data_dir else None,
+            snapshot=config.data_path / LAN_SNAPSHOT if config.data_path else None,
             rejoin_after_leave=config.rejoin_after_leave,
             metrics=self.metrics,
             own=self._gossip,
@@ -283,14 +284,9 @@ class ClientCore:
                 self.router.failed(server)
         raise failure
 
-    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
-        """Nothing to do: only servers take snapshots."""
-
-    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
-        """Nothing to do: only servers have a log."""
-
-    def limit_others(self, connections: int, requests: Rates) -> None:
-        """Nothing to do: other agents ask nothing of a client."""
+    def reconfigure(self, config: AgentConfig) -> None:
+        """Applies those of the settings that a reload may change."""
+        self.config = with_reloaded(self.config, config)
 
     @staticmethod
     def is_alone() -> bool:

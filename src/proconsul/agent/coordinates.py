@@ -6,8 +6,8 @@ import asyncio
 import logging
 from typing import Any
 
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.tokens import AgentTokens
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.catalog.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.gossip.pool import GossipPool
@@ -38,7 +38,7 @@ class CoordinateSender:
 
     def __init__(
         self,
-        settings: AgentSettings,
+        settings: RuntimeConfig,
         lan: GossipPool,
         caller: RpcCaller,
         rng: Rng,
@@ -52,9 +52,9 @@ class CoordinateSender:
         """The loop for a supervisor."""
         settings, identity = self._settings, self._settings.identity
         while True:
-            base = settings.coordinate_min_s
-            if settings.coordinate_rate > 0:
-                base = max(base, self._lan.member_count() / settings.coordinate_rate)
+            base = settings.sync_coordinate_interval_min_s
+            if settings.sync_coordinate_rate_target > 0:
+                base = max(base, self._lan.member_count() / settings.sync_coordinate_rate_target)
             await asyncio.sleep(base + self._rng.uniform(0, base))
             position = self._lan.coordinate()
             if position is None:

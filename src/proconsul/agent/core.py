@@ -14,7 +14,6 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use
 from proconsul.cluster.router import Router
-from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
@@ -22,9 +21,9 @@ from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
-from proconsul.rpc.limits import Rates
 from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
     from proconsul.federation.transport.gateway_federation import Federation
@@ -106,16 +105,8 @@ class AgentCore(Protocol):
         """
         ...
 
-    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
-        """Changes the settings of scheduled snapshots."""
-        ...
-
-    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
-        """Changes when Raft's log is compacted, and how many entries remain."""
-        ...
-
-    def limit_others(self, connections: int, requests: Rates) -> None:
-        """Change how much other agents may ask of this one: connections of one client, and requests."""
+    def reconfigure(self, config: AgentConfig) -> None:
+        """Applies those of the settings that a reload may change."""
         ...
 
     def is_alone(self) -> bool:

@@ -8,14 +8,15 @@ from collections.abc import Mapping
 from typing import Any
 
 from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import coordinate_view
+from proconsul.config.debug_config import debug_config
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import task_count
 
 
 def self_view(
-    settings: AgentSettings, lan: GossipPool, stats: Mapping[str, Mapping[str, str]]
+    settings: RuntimeConfig, lan: GossipPool, stats: Mapping[str, Mapping[str, str]]
 ) -> dict[str, Any]:
     """`Config`, `DebugConfig`, `Coord`, `Member`, `Stats`, `Meta`, and `xDS` if it is served."""
     identity = settings.identity
@@ -27,19 +28,19 @@ def self_view(
             "NodeID": identity.node_id,
             "Revision": "",
             "BuildDate": BUILD_DATE,
-            "Server": settings.is_server,
+            "Server": settings.server,
             "Version": CONSUL_VERSION,
             "ProconsulVersion": VERSION,
         },
-        "DebugConfig": {**settings.shown, "GRPCTLSPort": settings.grpc_tls_port},
+        "DebugConfig": debug_config(settings),
         "Coord": coordinate_view(lan),
         "Member": lan.local(),
         "Stats": stats,
-        "Meta": dict(settings.node_meta),
+        "Meta": settings.catalog_meta,
     }
-    tls = settings.grpc_tls_port
-    if settings.grpc_port > 0 or tls > 0:
-        plain = settings.grpc_port
+    tls = settings.ports.grpc_tls
+    if settings.ports.grpc > 0 or tls > 0:
+        plain = settings.ports.grpc
         info["xDS"] = {
             "SupportedProxies": {"envoy": ["1.40.0"]},
             "Port": tls if tls > 0 else plain,

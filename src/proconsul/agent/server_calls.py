@@ -14,10 +14,10 @@ from functools import partial
 from typing import Any, cast
 
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.config import ClientConfig
 from proconsul.agent.leader_route import LeaderRoute
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.base import decode, encode
 from proconsul.rpc.admission import decode_response
@@ -43,15 +43,18 @@ class ServerCalls:
 
     def __init__(
         self,
-        config: ClientConfig,
+        config: RuntimeConfig,
         router: Router,
         pool: ConnectionPool,
         metrics: Metrics,
         limit: CallLimit,
         scope: TaskScope,
     ) -> None:
-        self._datacenter, self._hold_s = config.identity.datacenter, config.rpc_hold_s
-        self._timeout_s = config.rpc_timeout_s or CALL_S
+        self._datacenter, self._hold_s = (
+            config.identity.datacenter,
+            config.performance.rpc_hold_timeout_s,
+        )
+        self._timeout_s = max(config.limits.rpc_client_timeout_s, 0) or CALL_S
         self._router, self._pool, self._scope = router, pool, scope
         self._metrics, self._limit, self._blocking = metrics, limit, config.blocking
         self._clock = asyncio.get_running_loop().time

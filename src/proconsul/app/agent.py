@@ -28,20 +28,21 @@ from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.app.auto_reload import reload_when_changed
-from proconsul.app.debug_config import debug_config
+from proconsul.app.gossip import lan_settings
 from proconsul.app.http import HttpInterface, watch_plans
 from proconsul.app.joining import Joining
 from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
 from proconsul.app.xds import serve_xds
-from proconsul.cluster.identity import Identity
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
-from proconsul.config.reload import reloadable, with_reloaded
+from proconsul.config.reload import reloadable
+from proconsul.config.runtime import RuntimeConfig
+from proconsul.config.tls import tls_config
 from proconsul.runtime import memory, systemd
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry import logs
 from proconsul.telemetry.host_metrics import HostMetrics
 from proconsul.telemetry.metrics import Metrics
@@ -74,9 +75,9 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
             rotate_bytes=config.log.rotate_bytes,
             rotate_duration_s=config.log.rotate_duration_s,
             rotate_max_files=config.log.rotate_max_files,
-            syslog=config.log.syslog_facility,
+            syslog=config.log.syslog_facility if config.log.enable_syslog else "",
         )
-        if config.log.file or config.log.syslog_facility:
+        if config.log.file or config.log.enable_syslog:
             _log_warnings(warnings)
         allow_open_files(AGENT_FILES)
         # gRPC's fork handlers sometimes crash a watch handler or a script check before its `exec`.
@@ -111,8 +112,6 @@ class _Process:
         self._ended = asyncio.Event()
         self._exit_status = 0
         self._signals = 0
-        self._in_effect: AgentConfig | None = None
-        """After a reload: the configuration without the changes that need a restart."""
         self._http: HttpInterface | None = None
         self._automatic: AutoEncrypt | None = None
         self._secure: SecurePorts | None = None
@@ -122,9 +121,8 @@ class _Process:
     async def run(self) -> int:
         config = self._config
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
-        settings = build.agent_settings(config)
-        core = self._core(settings.identity)
-        settings = replace(settings, check_tls=build.check_tls(config, core.tls))
+        settings = build.runtime_config(config, self._tokens)
+        core = self._core(settings)
         agent = Agent(settings, self._metrics, core, self._tokens, self._reload)
         self._agent = agent
         self._handle_signals()
@@ -163,21 +161,20 @@ class _Process:
 
     # -- composition -----------------------------------------------------------------------
 
-    def _core(self, identity: Identity) -> AgentCore:
-        config, metrics = self._config, self._metrics
+    def _core(self, config: RuntimeConfig) -> AgentCore:
+        metrics = self._metrics
         limit = CallLimit(metrics, config.limits.rpc_rate, config.limits.rpc_max_burst)
         if not config.server:
-            client = replace(build.client_config(config), identity=identity)
-            return ClientCore(client, build.tls_config(config), metrics, limit)
+            return ClientCore(config, lan_settings(config), tls_config(config), metrics, limit)
         # Clients do not load this, since it is most of the program and there are many of them.
         from proconsul.app import last_seen
         from proconsul.app.server_core import ServerCore
 
-        settings = build.server_config(config, lambda: self._tokens.replication)
-        if (data_dir := settings.data_dir) is not None:
+        settings = build.server_config(config)
+        if (data_dir := settings.state_dir) is not None:
             last_seen.refuse_stale_data(data_dir, config.server_rejoin_age_max_s)
             _ = self._scope.supervise("last-seen", partial(last_seen.record_forever, data_dir))
-        return ServerCore(replace(settings, identity=identity), metrics, limit, self._core_failed)
+        return ServerCore(settings, metrics, limit, self._core_failed)
 
     def _core_failed(self, error: Exception) -> None:
         """The disk or the state machine failed. A server that went on would diverge from the others."""
@@ -232,7 +229,7 @@ class _Process:
             self._secure = SecurePorts(https, self._automatic, grpc)
             agent.certificates.uses.extend(self._secure.uses())
             _ = self._scope.spawn("certificates", agent.certificates.look())
-        self._http = HttpInterface(agent, config, self._secure, self._scope, self._audit)
+        self._http = HttpInterface(agent, agent.settings, self._secure, self._scope, self._audit)
         ready = self._scope.spawn("readiness", self._join_until_ready(agent))
         await self._until_end(agent, ready)
         if self._ended.is_set():
@@ -357,8 +354,7 @@ class _Process:
         if self._dns is not None:
             await self._dns.reload(new)
         agent = self._agent
-        self._in_effect = with_reloaded(self._in_effect or old, new)
-        agent.reconfigure(replace(build.agent_settings(new), shown=debug_config(self._in_effect)))
+        agent.reconfigure(new)
         await agent.redefine(services, checks)
         if self._http is not None:
             self._http.watch(plans)
@@ -370,16 +366,13 @@ class _Process:
         """Certificates, log level, limits and gateways."""
         core = self._agent.core
         if core.tls is not None:
-            core.tls.reload(build.tls_config(new))
+            core.tls.reload(tls_config(new))
         if self._secure is not None:
             self._secure.reload(new.tls_https, new.tls_grpc)
         logs.set_level(new.log.level)
         if self._http is not None:
             self._http.reload(new)
         core.limit.change(new.limits.rpc_rate, new.limits.rpc_max_burst)
-        core.limit_others(new.limits.rpc_max_conns_per_client, build.request_limits(new))
-        core.schedule_snapshots(new.snapshot_agent)
-        raft = new.raft
-        core.tune_compaction(raft.snapshot_threshold, raft.snapshot_interval_s, raft.trailing_logs)
+        core.reconfigure(new)
         if core.federation is not None and core.federation.refresher:
             core.federation.refresher.reload(new.primary_gateways)

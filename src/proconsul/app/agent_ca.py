@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
-from proconsul.config.model import AgentConfig
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
+from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
     from proconsul.app.server_core import ServerCore

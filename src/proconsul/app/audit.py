@@ -10,7 +10,7 @@ from proconsul.agent.agent import Agent
 from proconsul.audit import outcomes
 from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditEvent, AuditLog
-from proconsul.config.model import AgentConfig
+from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
     from proconsul.app.server_core import ServerCore

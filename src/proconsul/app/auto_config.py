@@ -9,13 +9,12 @@ from pathlib import Path
 
 from msgspec.structs import asdict, replace
 
-from proconsul.app import build
 from proconsul.cluster import tls_files
 from proconsul.cluster.discovery.resolver import JoinResolver, split_host_port
 from proconsul.cluster.rate import remote_backoff
 from proconsul.config.auto_config import FILE, received, received_token
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
+from proconsul.config.tls import tls_config
 from proconsul.domain.base import decode, encode
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
@@ -26,6 +25,7 @@ from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.methods import AUTO_CONFIG_INITIAL, AUTO_CONFIG_REQUEST
 from proconsul.rpc.server.enrolment import CALL_S
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
@@ -37,7 +37,7 @@ async def configured(config: AgentConfig) -> AgentConfig:
 
     The first start retries until a server accepts. Later ones try once, because the JWT may have expired.
     """
-    tls, backoff = TlsContexts(build.tls_config(config)), remote_backoff()
+    tls, backoff = TlsContexts(tls_config(config)), remote_backoff()
     caller = InsecureCaller(tls, config.domain, config.addresses.rpc_bind[0])
     while (settings := await _request(config, caller)) is None:
         if received(config.data_dir).tree:

@@ -10,10 +10,10 @@ from proconsul.agent.agent import Agent
 from proconsul.app import build
 from proconsul.cluster.retry_join import Resolver
 from proconsul.config.auto_config import received_token
-from proconsul.config.model import AgentConfig
 from proconsul.enrolment.auto_encrypt import AutoEncrypt, AutoEncryptSettings
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.rpc.client.insecure import InsecureCaller
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address
 
 log = logging.getLogger("proconsul.agent.auto-config")

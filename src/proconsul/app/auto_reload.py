@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from proconsul.config.load import configuration_paths
-from proconsul.config.model import AgentConfig
+from proconsul.settings.agent import AgentConfig
 
 log = logging.getLogger("proconsul.agent")
 

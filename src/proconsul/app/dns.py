@@ -13,11 +13,11 @@ import time
 from collections.abc import Callable
 
 from proconsul.agent.agent import Agent
-from proconsul.config.model import AgentConfig
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings, Recursor
 from proconsul.net.dns_exchange import exchange
 from proconsul.net.dns_server import DnsListener
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port, is_ip
 from proconsul.util.errors import ConfigError
 from proconsul.wire import dns
@@ -82,24 +82,7 @@ async def dns_settings(config: AgentConfig) -> DnsSettings:
         domain=dns.lower(dns.name_of(own.domain)),
         alt_domain=dns.lower(dns.name_of(own.alt_domain)),
         recursors=tuple([await _recursor(text) for text in own.recursors]),
-        recursor_timeout_s=own.recursor_timeout_s,
-        shuffles_recursors=own.recursor_strategy == "random",
-        allow_stale=own.allow_stale,
-        max_stale_ns=int(own.max_stale_s * 1e9),
-        a_record_limit=own.a_record_limit,
-        udp_answer_limit=own.udp_answer_limit,
-        disable_compression=own.disable_compression,
-        enable_truncate=own.enable_truncate,
-        only_passing=own.only_passing,
-        node_ttl=int(own.node_ttl_s),
-        service_ttl={name: int(ttl) for name, ttl in own.service_ttl_s.items()},
-        node_meta_txt=own.enable_additional_node_meta_txt,
-        use_cache=own.use_cache,
-        cache_max_age_ns=int(own.cache_max_age_s * 1e9),
-        soa_refresh=own.soa.refresh,
-        soa_retry=own.soa.retry,
-        soa_expire=own.soa.expire,
-        soa_min_ttl=own.soa.min_ttl,
+        options=own,
         translate_wan_addrs=config.translate_wan_addrs,
     )
 

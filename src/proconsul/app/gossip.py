@@ -9,10 +9,11 @@ from pathlib import Path
 from msgspec.structs import asdict, replace
 
 from proconsul.cluster.pools import GossipSettings
-from proconsul.config.model import AgentConfig, GossipTuning, JoinSection
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.gossip import GossipTuning, JoinSection
 from proconsul.util.address import Address
 from proconsul.wire.memberlist_crypto import Keyring
 
@@ -28,7 +29,7 @@ def _allowed(networks: Iterable[str]) -> Callable[[str], bool] | None:
 def _keyring(config: AgentConfig, file: str, pool: str) -> tuple[Keyring | None, Path | None]:
     """The pool's gossip keys, and the file that keeps changes of them. Raises `ConfigError`."""
     key = config.encrypt.key
-    if not config.encrypt.keyring_file or not config.data_dir:
+    if config.encrypt.disable_keyring_file or not config.data_dir:
         return (Keyring(key) if key is not None else None), None
     path = Path(config.data_dir) / file
     keyring = keyring_file.load(path, key, pool)

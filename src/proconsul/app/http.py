@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.config.model import AgentConfig, ListenAddress
+from proconsul.config.reload import with_reloaded
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.interfaces.http.api import Route
 from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import HttpLimits, HttpServer, RequestHandler
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.http import Http
+from proconsul.settings.network import ListenAddress
 from proconsul.util.address import host_port
-from proconsul.util.defaults import HTTP_HEADER_BYTES_MAX
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -37,20 +36,14 @@ class HttpInterface:
     def __init__(
         self,
         agent: Agent,
-        config: AgentConfig,
+        config: RuntimeConfig,
         secure: SecurePorts | None,
         scope: TaskScope,
         audit: RpcAudit | None = None,
     ) -> None:
         """Watches run in `scope`."""
         self._config, self._secure = config, secure
-        self._ui_metrics = config.ui_metrics
-        settings = replace(
-            http_config(config, lambda: agent.tokens.default),
-            primary_datacenter=lambda: agent.settings.identity.primary_datacenter,
-            ui_metrics=lambda: self._ui_metrics,
-        )
-        api = build_api(agent, settings, *_console_routes(config))
+        api = build_api(agent, config, *_console_routes(config))
         self._api, self._scope = api, scope
         self._watches: Watches | None = None
         self._is_reload = False
@@ -93,9 +86,8 @@ class HttpInterface:
         self._is_reload = True
 
     def reload(self, config: AgentConfig) -> None:
-        """Take over the limits, the metrics proxy and `enable_debug` of another configuration."""
-        self._api.config = replace(self._api.config, enable_debug=config.enable_debug)
-        self._ui_metrics = config.ui_metrics
+        """Applies those of the settings that a reload may change."""
+        self._api.config = with_reloaded(self._api.config, config)
         self._server.limits = _limits(config)
 
     async def aclose(self) -> None:
@@ -108,10 +100,10 @@ class HttpInterface:
         timeout = self._config.limits.https_handshake_timeout_s
         try:
             if isinstance(address, str):
-                http = self._config.http
+                sockets = self._config.unix_sockets
                 await self._server.listen_unix(
-                    address, mode=int(http.unix_socket_mode or "755", 8),
-                    user=http.unix_socket_user, group=http.unix_socket_group,
+                    address, mode=int(sockets.mode or "755", 8),
+                    user=sockets.user, group=sockets.group,
                     tls=tls, handshake_timeout_s=timeout,
                 )  # fmt: skip
                 return
@@ -127,54 +119,22 @@ class HttpInterface:
 
 
 def _console_routes(config: AgentConfig) -> list[Route]:
-    if not config.enable_ui:
+    if not config.ui.enabled:
         return []
     from proconsul.interfaces.console.files import console_routes
 
-    return console_routes(config.ui_content_path, config.ui_dir)
+    return console_routes(config.ui.content_path, config.ui.dir)
 
 
 def _limits(config: AgentConfig) -> HttpLimits:
     http = config.http
     return HttpLimits(
         connections_per_client_max=config.limits.http_max_conns_per_client,
-        header_bytes_max=max(http.max_header_bytes, 0) or HTTP_HEADER_BYTES_MAX,
+        header_bytes_max=max(http.max_header_bytes, 0) or Http().max_header_bytes,
         header_timeout_s=max(http.read_header_timeout_s, 0) or _NO_TIMEOUT_S,
         body_timeout_s=max(http.read_timeout_s, 0) or _NO_TIMEOUT_S,
         write_timeout_s=max(http.write_timeout_s, 0) or _NO_TIMEOUT_S,
         idle_timeout_s=max(http.idle_timeout_s, 0) or _NO_TIMEOUT_S,
-    )
-
-
-def http_config(config: AgentConfig, default_token: Callable[[], str]) -> HttpApiConfig:
-    """The settings of the HTTP interface. `default_token` is called at every use, since it may change."""
-    return HttpApiConfig(
-        datacenter=config.datacenter,
-        node_name=config.node_name,
-        default_token=default_token,
-        response_headers=config.http.response_headers,
-        unprintable_paths_allowed=not config.http.filter_unprintable,
-        validates_keys=not config.http.disable_kv_key_validation,
-        allow_write_from=tuple(
-            ipaddress.ip_network(cidr) for cidr in config.http.allow_write_http_from
-        ),
-        block_endpoints=config.http.block_endpoints,
-        kv_value_bytes_max=config.limits.kv_max_value_size,
-        txn_bytes_max=config.limits.txn_max_req_len,
-        discovery_max_stale_ns=int(config.discovery_max_stale_s * 1e9),
-        prometheus_retention_s=config.telemetry.prometheus_retention_time_s,
-        dev_mode=config.dev_mode,
-        translate_wan_addrs=config.translate_wan_addrs,
-        acls_enabled=config.acl.enabled,
-        down_policy=config.acl.down_policy,
-        default_policy_allows=config.acl.default_policy != "deny",
-        primary_datacenter=lambda: config.primary_datacenter,
-        coordinates_disabled=config.disable_coordinates,
-        dns_domains=tuple(name for name in (config.dns.domain, config.dns.alt_domain) if name),
-        wan_join_disabled=config.federates_through_gateways,
-        enable_debug=config.enable_debug,
-        console_path=config.ui_content_path if config.enable_ui else "",
-        use_cache=config.http.use_cache,
     )
 
 

@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
-from proconsul.config.model import AgentConfig, JoinSection
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.gossip import JoinSection
 
 log = logging.getLogger("proconsul.agent")
 

@@ -10,12 +10,12 @@ import ssl
 from functools import partial
 
 from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
-from proconsul.config.model import Tls
 from proconsul.config.tls import openssl_ciphers
 from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.net import trust
 from proconsul.net.http.tls_listener import ALPN
 from proconsul.net.tls_config import VERSIONS, AutoTls
+from proconsul.settings.tls import Tls
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.agent")

@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from proconsul.app.build import raft_config
 from proconsul.app.subsystems import subsystems
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
@@ -101,7 +102,7 @@ class Server:
         self._protocols = LoopThread("protocols")
         """The event loop of Raft, gossip and the RPC port, in a thread of its own. No request delays them."""
         self.tls = _tls_contexts(config)
-        self._direct = DirectDialer(self.tls, identity.domain, config.rpc_bind[0])
+        self._direct = DirectDialer(self.tls, identity.domain, config.addresses.rpc_bind[0])
         self.router = Router(identity.datacenter, random.Random())
 
         fsm = RaftFsm(metrics)
@@ -131,7 +132,7 @@ class Server:
         )
         self.federation: Federation | None = None
         """The route through mesh gateways; None if servers reach each other directly."""
-        if config.mesh_gateway_federation and self.tls is not None:
+        if config.federates_through_gateways and self.tls is not None:
             self.federation = Federation(
                 self.context, self.tls, self._direct, lambda: self.network.gossip
             )
@@ -201,9 +202,9 @@ class Server:
             ForwardConfig(
                 identity.datacenter,
                 identity.primary_datacenter,
-                config.rpc_hold_s,
+                config.performance.rpc_hold_timeout_s,
                 config.acl.enabled,
-                config.rpc_max_conns_per_client,
+                config.limits.rpc_max_conns_per_client,
                 self.context.blocking_limits,
             ),
             self.routes,
@@ -224,7 +225,7 @@ class Server:
 
     def _raft_node(self, fsm: RaftFsm, on_failure: Callable[[Exception], None] | None) -> RaftNode:
         config = self.config
-        directory = raft_directory(config.data_dir) if config.data_dir else None
+        directory = raft_directory(config.state_dir) if config.state_dir else None
         store = LmdbStore(directory) if directory else MemoryStore()
         snapshots = FileSnapshotStore(directory) if directory else MemorySnapshotStore()
         if directory is not None:
@@ -232,8 +233,8 @@ class Server:
         return RaftNode(
             NodeConfig(
                 config.identity.node_id,
-                host_port(config.rpc_advertise),
-                config.raft,
+                host_port(config.addresses.rpc_advertise),
+                raft_config(config.raft),
                 self._may_elect,
             ),
             fsm,
@@ -266,7 +267,7 @@ class Server:
 
     async def start(self) -> None:
         """Binds all ports, loads the state and joins the cluster. Raises `ProconsulError`, `OSError`."""
-        data_dir = self.config.data_dir
+        data_dir = self.config.state_dir
         digest = await asyncio.to_thread(pending_digest, data_dir) if data_dir else ""
         takeover = Takeover(self.config, self.raft, self.network) if digest else None
         await self.port.start()
@@ -433,9 +434,13 @@ class Server:
 
 def _tls_contexts(config: ServerConfig) -> TlsContexts | None:
     """Returns None if there are no certificates. Raises `ConfigError` if mesh gateways need them."""
-    if config.mesh_gateway_federation and not config.tls.mutual_tls_capable:
+    if config.federates_through_gateways and not config.rpc_tls.mutual_tls_capable:
         raise ConfigError(
             "connect.enable_mesh_gateway_wan_federation needs ca_file, cert_file and key_file: "
             "servers reach each other through gateways by mutual TLS alone"
         )
-    return TlsContexts(config.tls) if config.tls.has_ca or config.tls.has_certificate else None
+    return (
+        TlsContexts(config.rpc_tls)
+        if config.rpc_tls.has_ca or config.rpc_tls.has_certificate
+        else None
+    )

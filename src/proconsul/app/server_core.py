@@ -11,16 +11,16 @@ from typing import Any
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.app.server import Server
+from proconsul.config.reload import with_reloaded
 from proconsul.domain.catalog.types import SERF_CHECK_ID
-from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
 from proconsul.federation.status.replication import federation_status
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
-from proconsul.rpc.limits import Rates
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.config import ServerConfig
+from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 
 
@@ -84,18 +84,16 @@ class ServerCore:
         """The version of our tables."""
         return self.server.store.version
 
-    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
-        """A snapshot in flight keeps the old settings."""
-        self.server.scheduled_snapshots.reconfigure(schedule)
-
-    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
-        """A new interval begins when the current one is over."""
-        self.server.raft.tune_compaction(threshold, interval_s, trailing)
-
-    def limit_others(self, connections: int, requests: Rates) -> None:
-        """Connections that exist already stay open."""
-        self.server.port.limiter.limit = connections
-        self._request_limits.change(requests)
+    def reconfigure(self, config: AgentConfig) -> None:
+        """Open connections, a snapshot in flight and Raft's current interval keep the old settings."""
+        server, raft = self.server, config.raft
+        server.config = server.context.config = with_reloaded(server.config, config)
+        server.port.limiter.limit = config.limits.rpc_max_conns_per_client
+        self._request_limits.change(config.limits.request_limits)
+        server.scheduled_snapshots.reconfigure(config.snapshot_agent)
+        server.raft.tune_compaction(
+            raft.snapshot_threshold, raft.snapshot_interval_s, raft.trailing_logs
+        )
 
     def is_alone(self) -> bool:
         """Whether Raft's configuration has only one server."""

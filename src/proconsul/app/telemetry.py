@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.config.model import Telemetry
+from proconsul.settings.telemetry import Telemetry
 from proconsul.telemetry.metric_names import MetricNames
 from proconsul.telemetry.metrics import Metrics
 

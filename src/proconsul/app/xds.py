@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.mesh.xds.tls_relay import TlsRelay
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.network import ListenAddress
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
@@ -115,8 +116,8 @@ def _settings(config: AgentConfig, relay: TlsRelay | None) -> XdsConfig:
         binds=[_bind(address) for address in config.addresses.grpc],
         tls=relay,
         acls=config.acl.enabled,
-        keepalive_interval_s=config.grpc_keepalive_interval_s,
-        keepalive_timeout_s=config.grpc_keepalive_timeout_s,
+        keepalive_interval_s=config.performance.grpc_keepalive_interval_s,
+        keepalive_timeout_s=config.performance.grpc_keepalive_timeout_s,
     )
 
 

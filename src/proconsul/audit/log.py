@@ -24,10 +24,10 @@ from proconsul.audit.outcomes import SUCCESS, Outcome
 from proconsul.audit.redaction import ITEMS_MAX, UNSUCCESSFUL_ITEMS_MAX, Redactor
 from proconsul.audit.sink import FileSink
 from proconsul.cluster.identity import Identity
-from proconsul.config.model import AuditSink
 from proconsul.domain.acl.types import TOKEN_ANONYMOUS_ID, ACLToken
 from proconsul.domain.base import bytes_of
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.telemetry import AuditSink
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import TokenBucket

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from proconsul.config.model import AuditSink
+from proconsul.settings.telemetry import AuditSink
 from proconsul.telemetry.log_outputs import RotatingFile
 from proconsul.util.errors import ConfigError
 

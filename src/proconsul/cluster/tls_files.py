@@ -23,6 +23,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
+from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
 
 T = TypeVar("T")
@@ -43,7 +44,7 @@ def create_first(
     now, key = datetime.now(UTC), agent_ca.new_key()
     root = signer or agent_ca.create_root(1, now)
     request = agent_ca.signing_request(key)
-    chain = agent_ca.sign_agent(root, name, domain, request, now, defaults.AGENT_CERT_TTL_S)
+    chain = agent_ca.sign_agent(root, name, domain, request, now, AgentCaSection().cert_ttl_s)
     write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
     (data_dir / TRUST_FILE).unlink(missing_ok=True)
     install(data_dir, key, Issued(chain, root.root.certificate))

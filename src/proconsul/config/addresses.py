@@ -10,7 +10,8 @@ from msgspec import Struct
 from proconsul.config import sockaddr
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
-from proconsul.config.model import Addresses, ListenAddress, Ports
+from proconsul.config.schema import SETTINGS
+from proconsul.settings.network import Addresses, ListenAddress, Ports
 from proconsul.util.address import Address
 
 ANY_V4 = "0.0.0.0"
@@ -53,7 +54,7 @@ class AddressBuilder(Struct, frozen=True):
 
     def many(self, key: str) -> tuple[str, ...]:
         """Returns the IP addresses and `unix://` paths in a setting."""
-        text = self.merged.get(key) or ""
+        text = self.merged.get(key, SETTINGS[key].default)
         out: list[str] = []
         for item in self._expand(key, text).split():
             if item.startswith("unix://"):

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from proconsul.config import model
 from proconsul.config.merge import Merged
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.tls import Tls
 from proconsul.util import defaults
 
 TTL_S_MIN, TTL_S_MAX = 10.0, 365 * 24 * 3600.0
@@ -16,7 +17,7 @@ _FILES = ("ca_file", "ca_path", "cert_file", "key_file")
 _VERIFICATIONS = ("verify_incoming_rpc", "verify_outgoing", "verify_server_hostname")
 
 
-def with_files(tls: model.Tls, merged: Merged) -> model.Tls:
+def with_files(tls: Tls, merged: Merged) -> Tls:
     """Returns `tls` with the managed files where it has none of its own."""
     if not merged.get("agent_ca.enabled"):
         return tls
@@ -27,14 +28,14 @@ def with_files(tls: model.Tls, merged: Merged) -> model.Tls:
     return tls if tls.has_ca else replace(tls, ca_file=str(data_dir / defaults.AGENT_CA_FILE))
 
 
-def between_agents(tls: model.Tls, merged: Merged) -> model.Tls:
+def between_agents(tls: Tls, merged: Merged) -> Tls:
     """Returns the settings of the server port. With a managed CA, everything there is verified."""
     if not merged.get("agent_ca.enabled"):
         return tls
     return replace(with_files(tls, merged), **dict.fromkeys(_VERIFICATIONS, True))
 
 
-def check(config: model.AgentConfig, merged: Merged, refuse: Callable[..., None]) -> None:
+def check(config: AgentConfig, merged: Merged, refuse: Callable[..., None]) -> None:
     """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
     if not config.agent_ca.enabled:
         return

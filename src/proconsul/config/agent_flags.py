@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from proconsul.config.decode import Tree
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag, strings_flag
-from proconsul.config.schema import ROOT, ValueKind
+from proconsul.config.schema import ROOT, SETTINGS, ValueKind
 from proconsul.config.sources import ConfigSource
 from proconsul.util.goduration import parse_duration
 
@@ -155,6 +155,15 @@ def flag_sources(parsed: Parsed) -> FlagSources:
         ConfigSource("the command line", values),
         tuple(parsed["hcl"]),
     )
+
+
+def dev_source() -> ConfigSource:
+    """Returns the settings with which -dev replaces some defaults."""
+    tree: Tree = {}
+    for key, field in SETTINGS.items():
+        if field.options.dev is not None:
+            _put(tree, key, field.options.dev)
+    return ConfigSource("the defaults of -dev", tree)
 
 
 def _pair(text: str) -> tuple[str, str]:

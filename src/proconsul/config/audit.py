@@ -7,20 +7,21 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
-from proconsul.config.model import AuditSection, AuditSink
+from proconsul.settings.telemetry import AuditSection, AuditSink
 from proconsul.telemetry.logs import FILE_AGE_S
 
-_ONLY_VALUES = {"type": "file", "format": "json", "delivery_guarantee": "best-effort"}
 _MODE = re.compile(r"0*[67][0-7]{2}")
 """The owner must be able to open the file again."""
 
 
-def build(merged: Merged, warnings: list[str]) -> AuditSection:
+def build(audit: AuditSection, merged: Merged, warnings: list[str]) -> AuditSection:
     """Returns the settings, without sinks if the audit log is off. Raises `SettingError`."""
     given = merged.get("audit.sink", {})
-    if not merged.get("audit.enabled"):
+    if not audit.enabled:
         if given and not merged.origin("audit.enabled"):
             warnings.append("audit.sink has no effect without audit.enabled = true")
         return AuditSection()
@@ -38,17 +39,19 @@ def build(merged: Merged, warnings: list[str]) -> AuditSection:
             "a sink of audit has the same path as another one, or as log_file",
             "Give each a file of its own",
         )
-    return AuditSection(sinks, merged.get("audit.rpc_enabled", True))
+    return replace(audit, sinks=sinks)
 
 
 def _sink(merged: Merged, name: str, values: Mapping[str, Any]) -> AuditSink:
     def error(key: str, problem: str, remedy: str) -> SettingError:
         return merged.error("audit.sink", f'audit.sink "{name}": {key} {problem}', remedy)
 
-    for key, only in _ONLY_VALUES.items():
+    default = AuditSink()
+    for key in ("type", "format", "delivery_guarantee"):
+        only = getattr(default, key)
         if (values.get(key) or only) != only:
             raise error(key, f'"{values[key]}" does not exist', f'Set it to "{only}"')
-    path, mode = values.get("path", ""), values.get("mode") or "0600"
+    path, mode = values.get("path", ""), values.get("mode") or f"{default.mode:o}"
     if os.path.basename(path) in ("", ".", "..") or "\0" in path:
         raise error("path", "must name a file", 'Write it as "/var/log/proconsul/audit.json"')
     if not _MODE.fullmatch(mode):

@@ -9,11 +9,14 @@ from functools import reduce
 from pathlib import Path
 from typing import Any
 
-from proconsul.config import model
+from msgspec.structs import replace
+
 from proconsul.config.merge import Merged
 from proconsul.config.sources import ConfigSource, parse_text
 from proconsul.domain.acl.claims import JwtConfig, MappedClaims
 from proconsul.domain.enrolment.auto_config import IntroRules
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.enrolment import AutoConfigSection
 from proconsul.util.errors import ConfigError, ProconsulError
 
 FILE = "auto-config-settings.json"
@@ -78,15 +81,10 @@ def implied_sources(merged: Merged) -> list[ConfigSource]:
     return [certificate, received(merged.get("data_dir", ""))]
 
 
-def build(merged: Merged) -> model.AutoConfigSection:
-    tree = merged.get("auto_config", {})
-    return model.AutoConfigSection(
-        enabled=tree.get("enabled", False),
-        intro_token=os.environ.get("CONSUL_INTRO_TOKEN") or tree.get("intro_token", ""),
-        intro_token_file=tree.get("intro_token_file", ""),
-        server_addresses=tuple(tree.get("server_addresses", ())),
-        rules=_rules(merged) if merged.get(_SERVER) else None,
-    )
+def build(given: AutoConfigSection, merged: Merged) -> AutoConfigSection:
+    """Adds the token in the environment, and the rules of a server. Raises SettingError."""
+    token = os.environ.get("CONSUL_INTRO_TOKEN") or given.intro_token
+    return replace(given, intro_token=token, rules=_rules(merged) if merged.get(_SERVER) else None)
 
 
 def _rules(merged: Merged) -> IntroRules:
@@ -110,7 +108,7 @@ def _rules(merged: Merged) -> IntroRules:
     return rules
 
 
-def check(config: model.AgentConfig, refuse: Callable[..., None]) -> None:
+def check(config: AgentConfig, refuse: Callable[..., None]) -> None:
     """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
     auto, acl, tls = config.auto_config, config.acl, config.tls
     own_ca = {"your own CA files in place of agent_ca": not config.agent_ca.enabled}

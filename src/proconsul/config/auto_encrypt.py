@@ -6,31 +6,28 @@ Follows `agent/config/builder.go`.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
-from proconsul.config import model
+from msgspec.structs import replace
+
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.enrolment import AutoEncryptSection
 
 
-def build(tree: Mapping[str, Any], warnings: list[str]) -> model.AutoEncryptSection:
+def build(given: AutoEncryptSection, warnings: list[str]) -> AutoEncryptSection:
     """Returns the section's settings. Invalid IP addresses are omitted with a warning."""
     addresses = []
-    for text in tree.get("ip_san", ()):
+    for text in given.ip_san:
         try:
             addresses.append(ipaddress.ip_address(text))
         except ValueError:
             warnings.append(f'Cannot parse ip "{text}" from AutoEncrypt.IPSAN')
-    return model.AutoEncryptSection(
-        tls=tree.get("tls", False),
-        allow_tls=tree.get("allow_tls", False),
-        dns_san=tuple(tree.get("dns_san", ())),
-        ip_san=tuple(addresses),
-    )
+    return replace(given, ip_san=tuple(addresses))
 
 
-def check(config: model.AgentConfig, refuse: Callable[..., None]) -> None:
+def check(config: AgentConfig, refuse: Callable[..., None]) -> None:
     """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
     auto = config.auto_encrypt
     refuse(
@@ -51,7 +48,7 @@ def check(config: model.AgentConfig, refuse: Callable[..., None]) -> None:
             refuse(True, "connect.ca_config", str(error), "Correct it")
 
 
-def warnings(config: model.AgentConfig) -> list[str]:
+def warnings(config: AgentConfig) -> list[str]:
     """Returns warnings about settings that are allowed, but probably a mistake."""
     if not config.auto_encrypt.allow_tls:
         return []

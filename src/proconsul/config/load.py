@@ -9,15 +9,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from proconsul.config import auto_config, goflags, sockaddr
-from proconsul.config.agent_flags import agent_flags, flag_sources
-from proconsul.config.build import Builder
-from proconsul.config.defaults import default_source, dev_source
+from proconsul.config.agent_flags import agent_flags, dev_source, flag_sources
+from proconsul.config.build import build
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import merge
-from proconsul.config.model import AgentConfig
 from proconsul.config.sources import ConfigSource, parse_text, read_paths
 from proconsul.config.support import check_supported
 from proconsul.config.validate import validate
+from proconsul.settings.agent import AgentConfig
 
 
 class Loaded(NamedTuple):
@@ -57,7 +56,6 @@ def load_config(
     flags = flag_sources(parsed)
     dev = parsed["dev"]
     sources: list[ConfigSource] = [
-        default_source(),
         *([dev_source()] if dev else ()),
         flags.lists,
         *read_paths(parsed["config-file"], format_, warnings),
@@ -69,9 +67,9 @@ def load_config(
     ]
     merged = merge(sources)
     if implied := auto_config.implied_sources(merged):
-        merged = merge([sources[0], *implied, *sources[1:]])
+        merged = merge([*implied, *sources])
     check_supported(merged, warnings)
-    builder = Builder(merged, warnings, dev_mode=dev, interfaces=interfaces, hostname=hostname)
-    config = replace(builder.build(), argv=parsed.argv)
+    config = build(merged, warnings, dev_mode=dev, interfaces=interfaces, hostname=hostname)
+    config = replace(config, argv=parsed.argv)
     validate(config, merged, warnings, to_run_here=to_run_here)
     return Loaded(config, warnings)

@@ -6,17 +6,19 @@ file.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from proconsul.config.decode import Tree
 from proconsul.config.errors import SettingError
-from proconsul.config.schema import ROOT
+from proconsul.config.schema import ROOT, SETTINGS, split_key
 from proconsul.config.sources import ConfigSource
+from proconsul.settings.declare import Declaration, Group, declarations
+from proconsul.settings.rules import InvalidValueError
 
 
 class Merged:
-    """The merged settings, and the source of each key."""
+    """The settings that sources have set, without defaults, and the source of each key."""
 
     def __init__(self) -> None:
         self._tree: Tree = {}
@@ -25,7 +27,7 @@ class Merged:
     def get(self, path: str, default: Any = None) -> Any:
         """Returns the value at a dotted path, or `default` if no source set it."""
         node: Any = self._tree
-        for part in path.split("."):
+        for part in split_key(path):
             if not isinstance(node, dict) or part not in node:
                 return default
             node = node[part]
@@ -37,6 +39,37 @@ class Merged:
             return self._origins[path]
         below = [v for k, v in self._origins.items() if k.startswith((path + ".", path + "["))]
         return below[-1] if below else ""
+
+    def is_set(self, key: str) -> bool:
+        """Returns True if a source has this setting, also under an older key."""
+        return any(name in self._origins for name in SETTINGS[key].keys)
+
+    def read(
+        self,
+        group: type[Group],
+        keys: Callable[[Declaration], Iterable[str]] = lambda field: field.keys,
+    ) -> Group:
+        """Returns the settings of a group. Derived fields have their defaults. Raises SettingError.
+
+        Of the `keys` of a field, the first one that is set counts.
+        """
+        values = {}
+        for field in declarations(group):
+            if field.keys and field.is_group:
+                values[field.name] = self.read(field.type)
+            elif key := next((key for key in keys(field) if key in self._origins), None):
+                values[field.name] = self._checked(field, key)
+        return group(**values)
+
+    def _checked(self, field: Declaration, key: str) -> Any:
+        value, options = self.get(key), field.options
+        if options.default_if and options.default_if(value):
+            return field.default
+        value = tuple(value) if isinstance(value, list) else value
+        try:
+            return options.rule(key, value) if options.rule else value
+        except InvalidValueError as error:
+            raise self.error(key, *error.args) from None
 
     def error(self, key: str, message: str, remedy: str) -> SettingError:
         """Returns the error for a wrong setting, with the source that set it."""

@@ -7,7 +7,7 @@ import uuid
 from pathlib import Path
 
 from proconsul.config.errors import SettingError
-from proconsul.config.model import AgentConfig
+from proconsul.settings.agent import AgentConfig
 
 
 def resolve_node_id(config: AgentConfig) -> str:

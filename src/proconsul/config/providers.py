@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.config.merge import Merged
-from proconsul.config.model import AgentConfig
+from proconsul.settings.agent import AgentConfig
 
 
 def check_providers(config: AgentConfig, merged: Merged) -> None:

@@ -6,11 +6,12 @@ import os
 import re
 from pathlib import Path
 
-from proconsul.config.merge import Merged
-from proconsul.domain.operator.scheduled_snapshots import S3Settings, SnapshotSchedule
+from msgspec.structs import replace
 
-KEY_PREFIX, DIRECTORY = "consul-snapshot", "snapshots"
-DURATION_S_MAX = 366 * 24 * 3600
+from proconsul.config.merge import Merged
+from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
+
+DIRECTORY = "snapshots"
 _BUCKET = re.compile(r"[\w.-]{1,255}", re.ASCII)
 _ENDPOINT = re.compile(r"(https?://)?[\w.:\[\]-]+(/[\w.-]+)*/?", re.ASCII)
 
@@ -34,27 +35,11 @@ def build(merged: Merged, warnings: list[str]) -> SnapshotSchedule:
 
 def read(merged: Merged) -> SnapshotSchedule:
     """Returns the settings of the block, with their defaults. Raises SettingError."""
-    given, default, s3 = merged.get("snapshot_agent.snapshot", {}), SnapshotSchedule(), _s3(merged)
-    for name in ("interval", "timeout"):
-        if not 1 <= given.get(name, 1) <= DURATION_S_MAX:
-            raise _wrong(
-                merged, f"snapshot.{name}", "must be between 1s and a year",
-                "Remove it to get the default. `proconsul snapshot save` takes a single snapshot",
-            )  # fmt: skip
-    if given.get("retain", 0) < 0:
-        raise _wrong(merged, "snapshot.retain", "cannot be negative", "Use 0 to keep all snapshots")
-    path = merged.get("snapshot_agent.local_storage.path", "")
-    if s3 and path not in {"", "."}:  # Consul's sample file has its default there
+    schedule, s3 = merged.read(SnapshotSchedule), _s3(merged)
+    if s3 and schedule.path not in {"", "."}:  # Consul's sample file has its default there
         raise _wrong(merged, "local_storage.path", "conflicts with aws_storage", "Remove one")
-    return SnapshotSchedule(
-        enabled=True,
-        interval_s=given.get("interval", default.interval_s),
-        retain=given.get("retain", default.retain),
-        timeout_s=given.get("timeout", default.timeout_s),
-        local_scratch_path=given.get("local_scratch_path", ""),
-        path="" if s3 else _directory(merged, path or DIRECTORY),
-        s3=s3,
-    )
+    path = "" if s3 else _directory(merged, schedule.path or DIRECTORY)
+    return replace(schedule, enabled=True, path=path, s3=s3)
 
 
 def _directory(merged: Merged, path: str) -> str:
@@ -70,11 +55,9 @@ def _directory(merged: Merged, path: str) -> str:
 
 
 def _s3(merged: Merged) -> S3Settings | None:
-    block = merged.get("snapshot_agent.aws_storage", {})
-    given = {name: block[name] for name in S3Settings.__struct_fields__ if name in block}
-    if not any(value for name, value in given.items() if name != "s3_key_prefix"):
+    s3 = merged.read(S3Settings)
+    if s3 == S3Settings(s3_key_prefix=s3.s3_key_prefix):
         return None
-    s3 = S3Settings(**{"s3_key_prefix": KEY_PREFIX, **given})
     # No message repeats a value, since it may be a secret.
     rules = (
         (not _BUCKET.fullmatch(s3.s3_bucket), "s3_bucket", "must be the name of a bucket",

@@ -10,22 +10,21 @@ import os
 from collections.abc import Callable
 from functools import partial
 from ipaddress import ip_address
-from typing import Any, Literal
+from typing import Literal
 
 from msgspec.structs import replace
 
-from proconsul.config import model
 from proconsul.config.merge import Merged
-from proconsul.util import defaults
+from proconsul.net.tls_config import TlsConfig
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.declare import Declaration
+from proconsul.settings.tls import Tls
 
 Port = Literal["internal_rpc", "https", "grpc"]
 
+OUTGOING = ("verify_outgoing", "verify_server_hostname")
+"""They apply only between agents."""
 _OLD_VERIFY_INCOMING = {"internal_rpc": "verify_incoming_rpc", "https": "verify_incoming_https"}
-_VERSIONS = {
-    "TLS_AUTO": "tls12", "TLSv1_0": "tls10", "TLSv1_1": "tls11", "TLSv1_2": "tls12",
-    "TLSv1_3": "tls13",
-}  # fmt: skip
-"""The names in Consul 1.12 and later, and ours, which are the older ones."""
 _KNOWN_VERSIONS = ("tls10", "tls11", "tls12", "tls13")
 
 
@@ -37,21 +36,14 @@ def _spelling(merged: Merged, port: Port, name: str) -> str:
     return next((path for path in paths if merged.origin(path)), name)
 
 
-def between_agents(merged: Merged) -> model.Tls:
+def between_agents(merged: Merged) -> Tls:
     """Returns the settings of the server port, and of connections to other agents."""
     tls = of_port(merged, "internal_rpc")
-    hostname = _get(merged, "internal_rpc", "verify_server_hostname", False)
-    return replace(
-        tls,
-        # Checking names without TLS would have no effect (CVE-2018-19653)
-        verify_outgoing=_get(merged, "internal_rpc", "verify_outgoing", False) or hostname,
-        verify_server_hostname=hostname,
-    )
+    # Checking names without TLS would have no effect (CVE-2018-19653)
+    return replace(tls, verify_outgoing=tls.verify_outgoing or tls.verify_server_hostname)
 
 
-def with_legacy_grpc(
-    config: model.AgentConfig, merged: Merged, warnings: list[str]
-) -> model.AgentConfig:
+def with_legacy_grpc(config: AgentConfig, merged: Merged, warnings: list[str]) -> AgentConfig:
     """Reads `ports.grpc` as `ports.grpc_tls` in a file that only Consul before 1.14 accepts.
 
     There, the port has TLS beside `ports.https`, and running Envoys depend on that.
@@ -70,32 +62,40 @@ def with_legacy_grpc(
     )
 
 
-def _get(merged: Merged, port: Port, name: str, default: Any) -> Any:
-    return merged.get(_spelling(merged, port, name), default)
-
-
-def of_port(merged: Merged, port: Port) -> model.Tls:
+def of_port(merged: Merged, port: Port) -> Tls:
     """Returns the settings with which a port accepts connections."""
-    version = _get(merged, port, "tls_min_version", "") or defaults.TLS_MIN_VERSION
-    own = merged.get(f"tls.{port}.verify_incoming")
-    old = _OLD_VERIFY_INCOMING.get(port, "")
-    return model.Tls(
-        **{
-            name: _get(merged, port, name, "")
-            for name in ("ca_file", "ca_path", "cert_file", "key_file")
-        },
-        verify_incoming=_get(merged, port, "verify_incoming", False),
-        # The old setting of a port could only extend verify_incoming
-        **({old: merged.get(old, False)} if old and own is None else {}),
-        min_version=_VERSIONS.get(version, version),
-        cipher_suites=_get(merged, port, "tls_cipher_suites", ""),
-        prefer_server_cipher_suites=merged.get("tls_prefer_server_cipher_suites", False),
-        server_name=merged.get("server_name", ""),
+
+    def keys(field: Declaration) -> list[str]:
+        name = field.keys[0].removeprefix("tls.defaults.")
+        if name in OUTGOING and port != "internal_rpc":
+            return []
+        if name in _OLD_VERIFY_INCOMING.values():  # they could only extend verify_incoming
+            is_replaced = merged.origin(f"tls.{port}.verify_incoming")
+            return [name] if name == _OLD_VERIFY_INCOMING.get(port) and not is_replaced else []
+        return [_spelling(merged, port, name)]
+
+    return merged.read(Tls, keys)
+
+
+def tls_config(config: AgentConfig) -> TlsConfig:
+    """Returns the parameters of the TLS contexts between agents."""
+    tls, automatic = config.tls, config.auto_encrypt.tls
+    return TlsConfig(
+        ca_file=tls.ca_file,
+        ca_path=tls.ca_path,
+        cert_file=tls.cert_file,
+        key_file=tls.key_file,
+        # A client that has yet to get its certificate accepts nothing on the server port
+        verify_incoming=tls.verifies_incoming_rpc and not automatic,
+        verify_outgoing=tls.verify_outgoing,
+        verify_server_hostname=tls.verify_server_hostname,
+        min_version=tls.min_version,
+        ciphers=openssl_ciphers(tls.cipher_suites),
     )
 
 
 def check(
-    config: model.AgentConfig,
+    config: AgentConfig,
     merged: Merged,
     refuse: Callable[..., None],
     refuse_here: Callable[..., None],
@@ -104,7 +104,7 @@ def check(
 
     `refuse_here` is for problems of this machine.
     """
-    ports: tuple[tuple[Port, model.Tls], ...] = (
+    ports: tuple[tuple[Port, Tls], ...] = (
         ("internal_rpc", config.tls), ("https", config.tls_https), ("grpc", config.tls_grpc),
     )  # fmt: skip
     for port, tls in ports:
@@ -125,7 +125,7 @@ def check(
 
 
 def check_grpc(
-    config: model.AgentConfig, merged: Merged, refuse: Callable[..., None], warnings: list[str]
+    config: AgentConfig, merged: Merged, refuse: Callable[..., None], warnings: list[str]
 ) -> None:
     """Reports gRPC ports that protect the keys of services less than the operator may expect.
 
@@ -166,8 +166,8 @@ def check_grpc(
 
 
 def _check_port(
-    config: model.AgentConfig,
-    tls: model.Tls,
+    config: AgentConfig,
+    tls: Tls,
     spelling: Callable[[str], str],
     refuse: Callable[..., None],
 ) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
+from msgspec.structs import replace
+
 from proconsul.config.merge import Merged
-from proconsul.config.model import UiMetrics
+from proconsul.settings.http import UiMetrics
 
 _PROXY = "ui_config.metrics_proxy"
 _PROMETHEUS_PATHS = ("/api/v1/query", "/api/v1/query_range")
@@ -20,26 +22,24 @@ def is_plain_path(path: str) -> bool:
     return re.fullmatch(_PATH, path.removesuffix("/"), re.ASCII) is not None
 
 
-def build(merged: Merged) -> UiMetrics:
+def build(given: UiMetrics, merged: Merged) -> UiMetrics:
     """Raises `SettingError`, which quotes neither the URL nor a header, as they may hold secrets."""
-    provider = merged.get("ui_config.metrics_provider", "")
-    url = merged.get(f"{_PROXY}.base_url", "").rstrip("/")
+    url, paths = given.base_url.rstrip("/"), given.path_allowlist
     if url and not _is_base_url(url):
         raise merged.error(
             f"{_PROXY}.base_url",
             f"{_PROXY}.base_url must be a valid http or https URL, without a user or a query",
             "Write it like http://prometheus:9090, and put credentials into add_headers",
         )
-    paths = tuple(merged.get(f"{_PROXY}.path_allowlist", ()))
     for path in paths:
         if not (path and is_plain_path(path)):
             key = f"{_PROXY}.path_allowlist"
             raise merged.error(
                 key, f'{key}: "{path}" is not a plain absolute path', "Write it like /api/v1/query"
             )
-    if provider == "prometheus" and not paths:
+    if given.provider == "prometheus" and not paths:
         paths = tuple(urlsplit(url).path + path for path in _PROMETHEUS_PATHS)
-    return UiMetrics(provider, url, _headers(merged), paths)
+    return replace(given, base_url=url, path_allowlist=paths, add_headers=_headers(merged))
 
 
 def _is_base_url(url: str) -> bool:

@@ -14,10 +14,12 @@ from collections.abc import Iterable
 
 from proconsul.config import agent_ca, auto_config, auto_encrypt, tls
 from proconsul.config.merge import Merged
-from proconsul.config.model import AgentConfig, ListenAddress, UiMetrics
 from proconsul.config.providers import check_providers
 from proconsul.domain.catalog.validate import check_node_meta, is_uuid
 from proconsul.runtime.open_files import AGENT_FILES, possible_open_files
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.http import UiMetrics
+from proconsul.settings.network import ListenAddress
 from proconsul.telemetry.log_outputs import FACILITIES
 from proconsul.util.address import host_port
 
@@ -25,8 +27,6 @@ _DATACENTER = re.compile(r"[a-z0-9_-]+")
 _BAD_NODE_NAME = re.compile(r"[^A-Za-z0-9-]")
 _CONSOLE_PATH = re.compile(r"(/[A-Za-z0-9_-]+){1,6}/")
 _API_PATH = re.compile(r"/v\d+/")
-_REQUEST_LIMIT_MODES = ("disabled", "permissive", "enforcing")
-_LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR", "ERROR")
 _FEDERATION = "connect.enable_mesh_gateway_wan_federation"
 
 
@@ -56,7 +56,7 @@ class _Rules:
         self._warnings.append(text)
 
     def console(self) -> None:
-        path = self.c.ui_content_path
+        path = self.c.ui.content_path
         key = "ui_content_path" if self._m.origin("ui_content_path") else "ui_config.content_path"
         self.refuse(
             not _CONSOLE_PATH.fullmatch(path), key,
@@ -69,7 +69,7 @@ class _Rules:
             "Use a path outside the HTTP API, such as /console/",
         )  # fmt: skip
         metrics = self.c.ui_metrics
-        is_complete = self.c.enable_ui and (metrics.has_prometheus or self.c.ui_dir)
+        is_complete = self.c.ui.enabled and (metrics.has_prometheus or self.c.ui.dir)
         if metrics != UiMetrics() and not is_complete:
             self.warn(
                 "The console shows no traffic: that needs ui_config.enabled,"
@@ -135,11 +135,6 @@ class _Rules:
         expect = c.bootstrap_expect
         key = "bootstrap_expect"
         self.refuse(
-            expect < 0, key,
-            f"bootstrap_expect cannot be {expect}. Must be greater than or equal to zero",
-            "Give the number of servers",
-        )  # fmt: skip
-        self.refuse(
             expect > 0 and not c.server, key, "'bootstrap_expect > 0' requires 'server = true'",
             "Set server = true, or remove it",
         )  # fmt: skip
@@ -151,19 +146,6 @@ class _Rules:
             expect > 0 and c.bootstrap, key,
             "'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive",
             "Keep bootstrap_expect",
-        )  # fmt: skip
-        self.refuse(
-            c.raft.protocol != 3, "raft_protocol",
-            f"raft_protocol {c.raft.protocol} is not supported", "Remove it: 3 is the default",
-        )  # fmt: skip
-        self.refuse(
-            not 2 <= c.rpc_protocol <= 3, "protocol",
-            f"Protocol version '{c.rpc_protocol}' not supported. Must be in range: [2, 3]",
-            "Remove it",
-        )  # fmt: skip
-        self.refuse(
-            c.server_rejoin_age_max_s < 6 * 3600, "server_rejoin_age_max",
-            "server_rejoin_age_max cannot be less than 6h", "Raise it",
         )  # fmt: skip
         if not c.server or c.dev_mode:
             return
@@ -238,10 +220,6 @@ class _Rules:
                 c.primary_gateways_interval_s <= 0, "primary_gateways_interval",
                 "primary_gateways_interval must be positive", "Remove it: 30s is the default",
             )  # fmt: skip
-        self.refuse(
-            c.federation_state_prune_interval_s <= 0, "federation_state_prune_interval",
-            "federation_state_prune_interval must be positive", "Remove it: 1h is the default",
-        )  # fmt: skip
         if on and not c.is_primary and not c.primary_gateways:
             self.warn(
                 "primary_gateways is not set: this datacenter finds the primary only through gateways"
@@ -266,11 +244,6 @@ class _Rules:
                 f"Unsupported {name.replace('_policy', '')} ACL policy: {value}",
                 f"Use one of {', '.join(known)}",
             )  # fmt: skip
-        self.refuse(
-            c.acl.default_intention_policy not in {"", "allow", "deny"}, "default_intention_policy",
-            f"Unsupported default intention policy: {c.acl.default_intention_policy}",
-            "Use allow or deny, or remove it",
-        )  # fmt: skip
         secrets = list(c.acl.initial_tokens.values())
         self.refuse(
             len(set(filter(is_uuid, secrets))) != len(secrets), "acl.initial_tokens",
@@ -291,58 +264,13 @@ class _Rules:
                 " set acl.enabled"
             )
 
-    def cache(self) -> None:
-        for key, value in (
-            ("entry_fetch_max_burst", self.c.cache.entry_fetch_max_burst),
-            ("entry_fetch_rate", self.c.cache.entry_fetch_rate),
-        ):
-            self.refuse(
-                value is not None and value <= 0, f"cache.{key}",
-                f"cache.{key} must be strictly positive, was: {value}", "Leave it out",
-            )  # fmt: skip
-
     def limits(self) -> None:
         c = self.c
-        self.refuse(
-            c.checks.output_max_size < 1, "check_output_max_size",
-            "check_output_max_size must be positive, to discard check output use the"
-            " discard_check_output flag", "Set discard_check_output = true",
-        )  # fmt: skip
-        for key, number in (
-            ("autopilot.max_trailing_logs", c.autopilot.max_trailing_logs),
-            ("dns_config.udp_answer_limit", c.dns.udp_answer_limit),
-            ("dns_config.a_record_limit", c.dns.a_record_limit),
-        ):
-            self.refuse(
-                number < 0, key,
-                f"{key} cannot be {number}. Must be greater than or equal to zero", "Correct it",
-            )  # fmt: skip
-        for section, tuning in (("gossip_lan", c.gossip_lan), ("gossip_wan", c.gossip_wan)):
-            for name in tuning.__struct_fields__:
-                key = f"{section}.{name.removesuffix('_s')}"
-                self.refuse(getattr(tuning, name) <= 0, key, f"{key} must be positive", "Remove it")
-        self.refuse(
-            c.log.level not in _LOG_LEVELS, "log_level",
-            f"Invalid log level: {c.log.level}. Valid log levels are: {list(_LOG_LEVELS)}",
-            "Use INFO",
-        )  # fmt: skip
         facility = c.log.syslog_facility
         self.refuse(
-            bool(facility) and facility.upper() not in FACILITIES, "syslog_facility",
+            facility.upper() not in FACILITIES, "syslog_facility",
             f"invalid syslog facility: {facility}", f"Use one of {', '.join(FACILITIES)}",
         )  # fmt: skip
-        mode = c.limits.request_limits.mode
-        self.refuse(
-            mode not in _REQUEST_LIMIT_MODES, "limits.request_limits.mode",
-            f'limits.request_limits.mode: "{mode}" is not one of {", ".join(_REQUEST_LIMIT_MODES)}',
-            'Use "permissive" to see what would be refused, "enforcing" to refuse it',
-        )  # fmt: skip
-        for name in ("kv_max_value_size", "txn_max_req_len"):
-            size = getattr(c.limits, name)
-            self.refuse(
-                size < 0, f"limits.{name}", f"limits.{name} cannot be {size}, a size is not negative",
-                "Correct it, or leave it out",
-            )  # fmt: skip
         conns = c.limits.http_max_conns_per_client
         soft = possible_open_files(AGENT_FILES)
         self.refuse_here(
@@ -352,20 +280,8 @@ class _Rules:
             f" limits.http_max_conns_per_client: {conns} needs at least {conns + 20}",
             "Raise the limit of open files (ulimit -n)",
         )  # fmt: skip
-        self.refuse(
-            c.connect.ca_provider not in ("", "consul", "vault"), "connect.ca_provider",
-            f"connect.ca_provider \"{c.connect.ca_provider}\" is not supported yet"
-            if c.connect.ca_provider == "aws-pca"
-            else f"{c.connect.ca_provider} is not a valid CA provider",
-            'Use "consul" or "vault"',
-        )  # fmt: skip
 
     def dns(self) -> None:
-        key, strategy = "dns_config.recursor_strategy", self.c.dns.recursor_strategy
-        self.refuse(
-            strategy not in ("", "sequential", "random"), key,
-            f'{key}: invalid strategy: "{strategy}"', 'Use "sequential" or "random"',
-        )  # fmt: skip
         c = self.c
         words = f"service|connect|node|query|addr|{re.escape(c.datacenter)}"
         self.refuse(
@@ -421,7 +337,6 @@ def validate(
     rules.dns()
     rules.servers()
     rules.access()
-    rules.cache()
     rules.limits()
     rules.federation()
     rules.tls()

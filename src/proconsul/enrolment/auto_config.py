@@ -98,8 +98,8 @@ class AutoConfig:
             encrypt=next(iter(site.gossip_keys), ""),
             encrypt_verify_incoming=config.lan.memberlist.verify_incoming,
             encrypt_verify_outgoing=config.lan.memberlist.verify_outgoing,
-            verify_server_hostname=config.tls.verify_server_hostname,
-            tls_min_version=config.tls.min_version,
+            verify_server_hostname=config.rpc_tls.verify_server_hostname,
+            tls_min_version=config.rpc_tls.min_version,
             acl={
                 "enabled": acl.enabled,
                 "default_policy": acl.default_policy,

@@ -37,7 +37,7 @@ class _Endpoints:
         """Serialises enrolments, since machines with different invitations may compete for a name."""
         self._refusals = Throttle()
         self._auto_config = None
-        if rules := context.config.auto_config:
+        if rules := context.config.auto_config.rules:
             from proconsul.enrolment.auto_config import (
                 AutoConfig,
             )  # it loads the JOSE library
@@ -80,7 +80,9 @@ class _Endpoints:
     async def roots(self, _request: Empty, _call: Call) -> str:
         """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
         return (
-            "".join(self._tls.authority_pems) if self._tls and self._context.config.agent_ca else ""
+            "".join(self._tls.authority_pems)
+            if self._tls and self._context.config.agent_ca.enabled
+            else ""
         )
 
     async def site(self, request: SiteRequest, call: Call) -> Site:

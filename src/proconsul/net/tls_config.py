@@ -16,7 +16,7 @@ from typing import ClassVar
 from msgspec.structs import replace
 
 from proconsul.net import trust
-from proconsul.util import defaults
+from proconsul.settings.tls import Tls
 from proconsul.util.errors import ConfigError
 from proconsul.util.section import Section
 
@@ -47,7 +47,7 @@ class TlsConfig(Section, frozen=True):
     verify_incoming: bool = False
     verify_outgoing: bool = False
     verify_server_hostname: bool = False
-    min_version: str = defaults.TLS_MIN_VERSION
+    min_version: str = Tls().min_version
     ciphers: str = ""
     """OpenSSL's list for TLS 1.2. "" means its default."""
 

@@ -14,11 +14,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
-from msgspec import Struct
-
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.time_limit import wait_for_event
-from proconsul.util import defaults
+from proconsul.settings.limits import BlockingLimits
 from proconsul.util.clock import Rng
 
 T = TypeVar("T")
@@ -44,13 +42,6 @@ class Watchable(Protocol):
 BlockingQuery = Callable[[], Awaitable[tuple[int, T, Watchable]]]
 """Evaluates to (index, value, watch), for the state when it is awaited or a later one. Callers with the
 same query may get the same objects until the next commit."""
-
-
-class BlockingLimits(Struct, frozen=True):
-    """The default and the longest wait, in seconds."""
-
-    default_s: float = defaults.QUERY_S
-    max_s: float = defaults.QUERY_MAX_S
 
 
 def wait_s(requested_ns: int, limits: BlockingLimits, rng: Rng) -> float:

@@ -24,7 +24,6 @@ from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.rpc.admission import Admission, Respond, decode_response
-from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
@@ -40,7 +39,7 @@ from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder
 from proconsul.runtime.scheduler import budget_s
 from proconsul.runtime.time_limit import TimeLimit, wait_for_event
-from proconsul.util import defaults
+from proconsul.settings.limits import BlockingLimits, Limits, Performance
 from proconsul.util.errors import ProconsulError
 from proconsul.util.synchronous import WOULD_WAIT, WouldWait, run_synchronously
 from proconsul.util.unsupported import PEERING
@@ -108,10 +107,10 @@ class ForwardConfig(Struct, frozen=True):
 
     datacenter: str
     primary_datacenter: str
-    hold_s: float = defaults.RPC_HOLD_S
+    hold_s: float = Performance().rpc_hold_timeout_s
     acls: bool = False
     """True if ACLs are enabled."""
-    conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
+    conns_per_client: int = Limits().rpc_max_conns_per_client
     """`limits.rpc_max_conns_per_client`, which other servers probably have, too. 0 or less is no limit."""
     blocking: BlockingLimits = BlockingLimits()
 
@@ -120,7 +119,7 @@ class ForwardConfig(Struct, frozen=True):
         """How many blocking queries of clients may be forwarded concurrently."""
         if self.conns_per_client <= 0:
             return sys.maxsize
-        return FORWARDED_QUERIES_MAX * self.conns_per_client // defaults.RPC_CONNS_PER_CLIENT_MAX
+        return FORWARDED_QUERIES_MAX * self.conns_per_client // Limits().rpc_max_conns_per_client
 
 
 class Encoded(Struct, frozen=True):

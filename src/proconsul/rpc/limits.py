@@ -10,15 +10,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.net.stream import UNFINISHED_BYTES_MAX, Holder
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.runtime.budget import ByteBudget
+from proconsul.settings.limits import Limits, Rates
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.throttle import Throttle, TokenBucket
 
@@ -68,7 +67,7 @@ ENVELOPE_BYTES_MAX = 256 << 10
 class SharedLimits:
     """The time and the memory that all RPC streams of a server share."""
 
-    def __init__(self, value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX) -> None:
+    def __init__(self, value_bytes_max: int = Limits().value_bytes_max) -> None:
         """`value_bytes_max` is the larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
         self.values_bytes_max = max(REQUEST_BYTES_MAX, value_bytes_max + ENVELOPE_BYTES_MAX)
         """The limit for a request with values."""
@@ -100,15 +99,6 @@ BURST_S = 10
 """Requests that were not made during this time may be made in a burst later."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rates:
-    """Requests per second. A negative number means no limit. `mode` decides what happens above it."""
-
-    mode: str = DISABLED
-    read: float = -1.0
-    write: float = -1.0
-
-
 class RequestLimits:
     """Counts requests. If the mode is `enforcing`, it refuses those above the limit."""
 
@@ -116,7 +106,7 @@ class RequestLimits:
         self._metrics, self._is_leader = metrics, is_leader
         self._lines = Throttle()
         self._rates = rates
-        self._reads, self._writes = _bucket(rates.read), _bucket(rates.write)
+        self._reads, self._writes = _bucket(rates.read_rate), _bucket(rates.write_rate)
 
     @property
     def enabled(self) -> bool:
@@ -126,10 +116,10 @@ class RequestLimits:
     def change(self, rates: Rates) -> None:
         """Applies new limits. A limit that did not change keeps its count."""
         old, self._rates = self._rates, rates
-        if old.read != rates.read:
-            self._reads = _bucket(rates.read)
-        if old.write != rates.write:
-            self._writes = _bucket(rates.write)
+        if old.read_rate != rates.read_rate:
+            self._reads = _bucket(rates.read_rate)
+        if old.write_rate != rates.write_rate:
+            self._writes = _bucket(rates.write_rate)
 
     def admit(self, method: Method, source: tuple[str, int] | None = None) -> None:
         """Counts a call. `source` is the caller's address, or None for this agent.

@@ -36,14 +36,14 @@ async def bootstrap_alone(config: ServerConfig, raft: RaftNode, scope: TaskScope
 
     Unlike the setting, the file cannot start a second cluster after the server has lost its state.
     """
-    is_wanted = config.bootstrap or config.data_dir is None
-    if config.data_dir is not None:
-        marker = config.data_dir / BOOTSTRAP_ONCE_FILE
+    is_wanted = config.bootstrap or config.state_dir is None
+    if config.state_dir is not None:
+        marker = config.state_dir / BOOTSTRAP_ONCE_FILE
         if await asyncio.to_thread(marker.exists):
             is_wanted = True
             _ = scope.spawn("bootstrap-once", _delete_after_commit(marker, raft))
     if is_wanted and not raft.has_state:
-        address = host_port(config.rpc_advertise)
+        address = host_port(config.addresses.rpc_advertise)
         await raft.bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
 
 

@@ -29,7 +29,6 @@ from proconsul.domain.system_metadata import (
     SystemMetadataRequest,
 )
 from proconsul.raft.errors import ApplyTimeout
-from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
@@ -108,7 +107,7 @@ class ServerContext:
         """The replicated state. It is the same object for as long as the server lives."""
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.rng = random.SystemRandom()
-        self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)
+        self.blocking_limits = config.blocking
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry immediately then."""
         self.roles = RoleTracker(config.identity, store)
@@ -173,7 +172,7 @@ class ServerContext:
 
         Raises Raft's errors, or `NotReadyForConsistentReadsError`.
         """
-        await self._readiness.consistent_read(self.config.rpc_hold_s)
+        await self._readiness.consistent_read(self.config.performance.rpc_hold_timeout_s)
 
     async def settled(self, type_: MessageType, request: Any) -> None:
         """Returns once no write is in progress to the rows that `request` would change.

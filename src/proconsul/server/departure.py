@@ -46,8 +46,8 @@ async def leave(
         except ProconsulError as error:
             log.error("failed to leave a gossip pool: %s", error)
     routes.is_leaving = True
-    log.info("Waiting to drain RPC traffic: drain_time=%gs", config.leave_drain_s)
-    await asyncio.sleep(config.leave_drain_s)
+    log.info("Waiting to drain RPC traffic: drain_time=%gs", config.performance.leave_drain_time_s)
+    await asyncio.sleep(config.performance.leave_drain_time_s)
     if was_leader or me not in _voters(raft):
         return
     deadline = loop.time() + LEAVE_REMOVED_S

@@ -49,17 +49,19 @@ class ServerPort:
     ) -> None:
         """`own` is the event loop on which connections are accepted."""
         config, identity = context.config, context.config.identity
-        self._address, self._own, self._metrics = config.rpc_bind, own, context.metrics
+        self._address, self._own, self._metrics = config.addresses.rpc_bind, own, context.metrics
         self._forwarder = forwarder
         self._grpc_parts = context, routes, publisher, forwarder.dispatch
         listener_config = ListenerConfig(
             identity.datacenter,
             identity.domain,
-            config.rpc_handshake_s,
-            config.rpc_max_conns_per_client,
-            insecure_tls=config.auto_encrypt or config.agent_ca or bool(config.auto_config),
-            servers_have_names=config.mesh_gateway_federation,
-            value_bytes_max=config.value_bytes_max,
+            config.limits.rpc_handshake_timeout_s,
+            config.limits.rpc_max_conns_per_client,
+            insecure_tls=config.auto_encrypt.allow_tls
+            or config.agent_ca.enabled
+            or bool(config.auto_config.rules),
+            servers_have_names=config.federates_through_gateways,
+            value_bytes_max=config.limits.value_bytes_max,
         )
         handlers = Handlers(
             on_rpc=self._serve_rpc,
@@ -69,7 +71,9 @@ class ServerPort:
             on_wan_packet=tunnel.ingest_packets if tunnel else _refuse,
             on_wan_stream=tunnel.ingest_stream if tunnel else _refuse,
             on_insecure_rpc=self._serve_insecure_rpc,
-            on_enrolment=partial(serve_enrolment, forwarder.dispatch) if config.agent_ca else None,
+            on_enrolment=partial(serve_enrolment, forwarder.dispatch)
+            if config.agent_ca.enabled
+            else None,
         )
         self._listener = RpcListener(listener_config, handlers, context.metrics, tls, EventLoop())
         self._batches = BatchStreams(

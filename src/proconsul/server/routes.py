@@ -39,7 +39,7 @@ class ServerRoutes:
             scope, self.servers, network.connections.is_responsive, self._answers_again
         )
         self.request_limits = RequestLimits(
-            context.metrics, lambda: raft.is_leader, context.config.request_limits
+            context.metrics, lambda: raft.is_leader, context.config.limits.request_limits
         )
         self.resolve_token: Callable[[str], Authorizer | None] = (
             tokens.known if context.config.acl.enabled else everyone

@@ -20,7 +20,7 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         **agent_tags(config.identity),
         "role": "consul",
         "raft_vsn": str(RAFT_PROTOCOL),
-        "port": str(config.rpc_advertise[1]),
+        "port": str(config.addresses.rpc_advertise[1]),
         FEDERATION_STATES_FLAG: "1",
         INTENTION_ENTRIES_FLAG: "1",
         capabilities.TAG: THIS_BUILD.capabilities.to_tag(),
@@ -31,6 +31,6 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         tags["bootstrap"] = "1"
     if config.bootstrap_expect:
         tags["expect"] = str(config.bootstrap_expect)
-    if config.tls.use_tls:
+    if config.rpc_tls.use_tls:
         tags["use_tls"] = "1"
     return tags

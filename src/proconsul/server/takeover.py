@@ -78,9 +78,9 @@ class Takeover:
     """Keeps `raft` out of the quorum from now on, until `run` has succeeded."""
 
     def __init__(self, config: ServerConfig, raft: RaftNode, network: ServerNetwork) -> None:
-        assert config.data_dir is not None
+        assert config.state_dir is not None
         self._config, self._raft, self._network = config, raft, network
-        self._data_dir = config.data_dir
+        self._data_dir = config.state_dir
         raft.refuses_connections = raft.abstains = True
 
     async def run(self, digest: str, declines_vote: Callable[[], bool]) -> None:
@@ -127,7 +127,10 @@ class Takeover:
         if leader is None:
             raise ProconsulError("they have no leader" if others else "there are none")
         for peer in await self._call(others[leader], "Peers", list[str]):
-            if peer != host_port(self._config.rpc_advertise) and follows.get(peer) != leader:
+            if (
+                peer != host_port(self._config.addresses.rpc_advertise)
+                and follows.get(peer) != leader
+            ):
                 raise ProconsulError(f"the server at {peer} does not follow the leader")
         return int((await self._call(others[leader], "RaftStats", RaftStats)).last_index)
 

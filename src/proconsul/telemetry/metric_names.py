@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from proconsul.util import defaults
+from proconsul.settings.telemetry import Telemetry
 
 _OWN_PREFIX = "consul."
 _ALIASES = {
@@ -28,7 +28,7 @@ _ALIASES = {
 class MetricNames(Struct, frozen=True):
     """The names under which others see one agent's metrics."""
 
-    prefix: str = defaults.METRICS_PREFIX
+    prefix: str = Telemetry().metrics_prefix
     host: str = ""
     """The host's name in the names of gauges; "" omits it."""
     allows: Callable[[str], bool] = lambda _name: True

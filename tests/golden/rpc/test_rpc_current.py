@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode
 from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService, Upstream
 from proconsul.domain.codec.unknown_fields import decode_whole, used_paths
@@ -25,7 +24,9 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import EndpointTable, Method
+from proconsul.settings.acl import AclSettings
 from proconsul.testing.trees import differences
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 
 RECORDED = gzip.decompress((Path(__file__).parent / "current.jsonl.gz").read_bytes())
@@ -78,7 +79,7 @@ def server() -> Any:
     """A server with the recording's trust domain, which follows the rules of Consul 1.16."""
     server: Any = ServerInMemory()
     acl = AclSettings(enabled=True, default_policy="deny")
-    server.config = replace(server.config, connect_enabled=True, acl=acl)
+    server.config = changed(server.config, connect_enabled=True, acl=acl)
     added = (
         row
         for build in (config_entries, intentions, virtual_ips)

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from proconsul.acl.remote_rows import Environment, RowCache
 from proconsul.acl.resolver import TokenResolver
-from proconsul.acl.settings import AclSettings
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING
@@ -23,6 +22,7 @@ from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceId
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
+from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 

@@ -12,7 +12,6 @@ import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
-from proconsul.acl.settings import AclSettings
 from proconsul.agent.access import Access
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
@@ -23,6 +22,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.table import Method
+from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
 
 RULES = {

@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
+from proconsul import CONSUL_VERSION
 from proconsul.agent import agent as agent_module
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app.server import Server
@@ -34,12 +33,13 @@ from proconsul.domain.errors import RateExceededError, RetryElsewhereError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.rpc import methods
-from proconsul.rpc.limits import Rates
+from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from tests.support.server_support import client, identity, server_config, statuses
+from tests.support.configs import changed
+from tests.support.server_support import client, client_config, server_config, statuses
 
 pytestmark = pytest.mark.deadline(20)
 
@@ -54,16 +54,16 @@ def _quick_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _agent(name: str, data_dir: Path | None = None, *, server: bool = True) -> Agent:
-    settings = AgentSettings(
-        identity(name),
-        is_server=server,
-        address="127.0.0.1",
+    settings = client_config(
+        name,
+        server=server,
+        advertise="127.0.0.1",
         data_dir=data_dir,
-        grpc_port=8502,
-        check_reap_s=0.05,
-        coordinate_min_s=0.02,
-        coordinate_rate=0.0,
-        deregister_after_min_s=0.1,
+        ports_grpc=8502,
+        reap_interval_s=0.05,
+        sync_coordinate_interval_min_s=0.02,
+        sync_coordinate_rate_target=0.0,
+        deregister_interval_min_s=0.1,
     )
 
     core = (
@@ -278,12 +278,11 @@ async def test_what_a_reload_changes_reaches_catalog_and_limits() -> None:
         host, port = server.lan.local().address
         await second.membership.join(f"{host}:{port}", False, "")
         await until(lambda: server.store.catalog.node("c1").value)
-        second.reconfigure(
-            replace(second.settings, node_meta={"rack": "2"}, discard_check_output=True)
-        )
+        second.reconfigure(changed(second.settings, node_meta={"rack": "2"}, discard_output=True))
         second.anti_entropy.trigger_full()
-        await until(lambda: _meta(server, "c1") == {"rack": "2"})
-        assert (await second.self_info(""))["Meta"] == {"rack": "2"}
+        meta = {"consul-network-segment": "", "consul-version": CONSUL_VERSION, "rack": "2"}
+        await until(lambda: _meta(server, "c1") == meta)
+        assert (await second.self_info(""))["Meta"] == meta
         assert second.local.discard_output
         plain.limit.change(0.0, 0)
         request = DCSpecificRequest(datacenter="dc1")
@@ -308,7 +307,7 @@ async def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not(
         await second.membership.join(f"{host}:{port}", False, "")
         request = DCSpecificRequest(datacenter="dc1")
         await second.rpc(methods.CATALOG_LIST_NODES, request)
-        server.routes.request_limits.change(Rates("enforcing", read=0.0))
+        server.routes.request_limits.change(Rates("enforcing", read_rate=0.0))
         assert first.try_rpc(methods.CATALOG_LIST_NODES, request) is None
         with pytest.raises(RetryElsewhereError):
             await first.rpc(methods.CATALOG_LIST_NODES, request)

@@ -19,7 +19,7 @@ from tests.support.server_support import LOOPBACK, client, running, server_confi
 
 async def test_a_call_waits_until_a_server_is_found() -> None:
     server = Server(server_config("s1"), Metrics())
-    asking = client("c1", rpc_hold_s=10.0)
+    asking = client("c1", rpc_hold_timeout_s=10.0)
     try:
         await server.start()
         await asking.start()
@@ -38,7 +38,7 @@ async def test_a_call_waits_until_a_server_is_found() -> None:
 
 async def test_without_a_server_the_call_ends_in_consuls_words() -> None:
     """It counts once, and as a failure (Consul #19721)."""
-    asking = client("c1", rpc_hold_s=0.1)
+    asking = client("c1", rpc_hold_timeout_s=0.1)
     try:
         await asking.start()
         with pytest.raises(errors.NoServersError, match=r"^No known Consul servers$"):
@@ -56,7 +56,7 @@ async def test_a_query_does_not_block_again_after_a_broken_connection(
         monkeypatch.undo()
         raise TransportError("EOF", safe_to_retry=False)
 
-    asking = client("c1", rpc_hold_s=10.0)
+    asking = client("c1", rpc_hold_timeout_s=10.0)
     async with running(Server(server_config("s1"), Metrics()), asking), asyncio.timeout(60):
         first = await asking.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
         monkeypatch.setattr(asking.pool, "rpc", break_once)
@@ -66,7 +66,7 @@ async def test_a_query_does_not_block_again_after_a_broken_connection(
 
 async def test_a_client_advertises_its_reconnect_timeout() -> None:
     """Consul #8781"""
-    agent = client("c1", advertised_reconnect_s=900.0)
+    agent = client("c1", advertise_reconnect_timeout_s=900.0)
     try:
         await agent.start()
         assert agent.lan.local().tags["rc_tm"] == "15m0s"
@@ -76,7 +76,7 @@ async def test_a_client_advertises_its_reconnect_timeout() -> None:
 
 async def test_a_call_has_the_configured_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Consul #14965"""
-    agent = client("c1", rpc_hold_s=10.0, rpc_timeout_s=1000.0)
+    agent = client("c1", rpc_hold_timeout_s=10.0, rpc_client_timeout_s=1000.0)
     async with running(Server(server_config("s1"), Metrics()), agent):
         monkeypatch.setattr(agent.pool, "rpc", rpc := Mock(wraps=agent.pool.rpc))
         began = asyncio.get_running_loop().time()

@@ -49,7 +49,9 @@ async def test_failures_are_reported_once(
         position = SimpleNamespace(vec=(0.0,), error=1.5, adjustment=0.0, height=0.1)
         lan = SimpleNamespace(members=list, coordinate=lambda: position)
         identity = SimpleNamespace(datacenter="dc1", node_name="n1")
-        settings = SimpleNamespace(identity=identity, coordinate_min_s=0.001, coordinate_rate=0)
+        settings = SimpleNamespace(
+            identity=identity, sync_coordinate_interval_min_s=0.001, sync_coordinate_rate_target=0
+        )
         sender = CoordinateSender(
             cast(Any, settings), cast(Any, lan), cast(Any, call), random.Random(), tokens()
         )

@@ -6,7 +6,7 @@ import ipaddress
 import json
 from typing import Any
 
-from proconsul.app.debug_config import debug_config
+from proconsul.config.debug_config import debug_config
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 

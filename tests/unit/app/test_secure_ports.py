@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.config.model import Tls
+from proconsul.settings.tls import Tls
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ConfigError
 

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from proconsul.app import telemetry
-from proconsul.config.model import Telemetry
+from proconsul.settings.telemetry import Telemetry
 from proconsul.telemetry.metrics import Metrics
 
 

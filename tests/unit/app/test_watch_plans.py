@@ -15,11 +15,11 @@ from proconsul.domain.api.watches import WatchError, parse_watch
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv.types import DirEntry, IndexedDirEntries
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
+from tests.support.configs import runtime_config
 
 KEY = {"type": "key", "key": "a"}
 
@@ -96,7 +96,7 @@ class Agent:
 async def test_the_agent_is_asked_within_the_process(tmp_path: Path) -> None:
     told = tmp_path / "told"
     script = f"cat >> {told}; echo $CONSUL_INDEX >> {told}"
-    api = build_api(Agent(), HttpApiConfig("dc1", "n1"))  # type: ignore[arg-type]
+    api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
     async with TaskScope("test") as scope:
         watches = Watches(api, scope)
         watches.run([parsed(args=["sh", "-c", script], token="t")])
@@ -111,7 +111,7 @@ async def test_the_agent_is_asked_within_the_process(tmp_path: Path) -> None:
 
 async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) -> None:
     told, other = tmp_path / "told", tmp_path / "other"
-    api = build_api(Agent(), HttpApiConfig("dc1", "n1"))  # type: ignore[arg-type]
+    api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
 
     def plan(file: Path) -> Plan:
         return parsed(args=["sh", "-c", f"echo $CONSUL_INDEX >> {file}"], token="t")
@@ -138,7 +138,7 @@ async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) 
 async def test_a_url_that_is_none_does_not_end_the_watch(
     url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    api = build_api(Agent(), HttpApiConfig("dc1", "n1"))  # type: ignore[arg-type]
+    api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
     plan = parsed(handler_type="http", http_handler_config={"path": url}, token="t")
     async with TaskScope("test") as scope:
         Watches(api, scope).run([plan])

@@ -21,7 +21,6 @@ from proconsul.audit import objects
 from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditLog
 from proconsul.audit.redaction import Redactor
-from proconsul.config.model import AuditSink
 from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.enrolment.invitations import RedeemRequest
 from proconsul.domain.kv import txn
@@ -33,6 +32,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.table import Method
+from proconsul.settings.telemetry import AuditSink
 from proconsul.util.errors import ProconsulError
 from tests.support.audit_support import find_events, read_events
 from tests.support.enrolment_support import (
@@ -82,8 +82,8 @@ def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
 
 @asynccontextmanager
 async def audited(server: Server) -> AsyncIterator[Path]:
-    assert server.config.data_dir
-    path = server.config.data_dir / "audit.json"
+    assert server.config.state_dir
+    path = server.config.state_dir / "audit.json"
     sink = AuditSink("a", str(path), 0o600, 0, 0, 0)
     async with aclosing(
         AuditLog([sink], server.config.identity, server.acl, server.metrics)
@@ -238,7 +238,7 @@ async def test_a_denied_subscription_is_recorded(cluster: Cluster) -> None:
     server = cluster.first
     async with (
         audited(server) as path,
-        connected(server.config.rpc_advertise, DirectDialer(server.tls)) as client,
+        connected(server.config.addresses.rpc_advertise, DirectDialer(server.tls)) as client,
     ):
         with pytest.raises(StatusError):
             await client.receive(await client.subscribe(1, "web", "canary"))

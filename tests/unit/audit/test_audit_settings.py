@@ -10,7 +10,7 @@ import pytest
 from proconsul.cli.setup.texts import agent_unit
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
-from proconsul.config.model import AuditSink
+from proconsul.settings.telemetry import AuditSink
 
 SINK = {
     "type": "file", "format": "json", "path": "logs/a.json", "delivery_guarantee": "best-effort",

@@ -13,7 +13,7 @@ import pytest
 
 from proconsul.audit import sink as module
 from proconsul.audit.sink import FileSink
-from proconsul.config.model import AuditSink
+from proconsul.settings.telemetry import AuditSink
 from proconsul.util.errors import ConfigError
 
 LINES = [b"%099d\n" % number for number in range(200)]

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
 from proconsul.domain.acl.claims import JwtConfig
 from proconsul.domain.enrolment.auto_config import IntroRules
 from proconsul.domain.mesh.ca.vault_config import parse_vault
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ProconsulError
 
 DOCS = Path(__file__).parents[3] / "docs"

@@ -141,7 +141,10 @@ def test_proxy_defaults_of_later_versions_are_taken() -> None:
     assert entry.config == {"protocol": "http"}
     assert entry.access_logs.enabled
     assert not [text for text in loaded.warnings if "bootstrap" in text]
-    assert (config.grpc_keepalive_interval_s, config.grpc_keepalive_timeout_s) == (20.0, 20.0)
+    assert (
+        config.performance.grpc_keepalive_interval_s,
+        config.performance.grpc_keepalive_timeout_s,
+    ) == (20.0, 20.0)
 
 
 def test_all_settings_without_effect_are_in_one_warning() -> None:

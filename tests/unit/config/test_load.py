@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from proconsul.app.build import raft_config
 from proconsul.config.errors import SettingError
 from proconsul.config.goflags import FlagError
 from proconsul.config.load import Loaded, load_config
-from proconsul.config.model import RequestLimitsSection
 from proconsul.config.node_id import resolve_node_id
 from proconsul.config.reload import reloadable
 from proconsul.config.sockaddr import Interface
+from proconsul.settings.limits import Rates
 
 
 def interface(name: str, address: str) -> Interface:
@@ -294,11 +295,11 @@ def test_a_data_directory_that_cannot_be(tmp_path: Path) -> None:
 
 
 def test_request_limits_are_off_unless_they_are_set() -> None:
-    assert hcl("").config.limits.request_limits == RequestLimitsSection("disabled", -1, -1)
+    assert hcl("").config.limits.request_limits == Rates("disabled", -1, -1)
     text = 'limits { request_limits { mode = "enforcing" read_rate = 500 write_rate = 0.5 } }'
-    assert hcl(text).config.limits.request_limits == RequestLimitsSection("enforcing", 500, 0.5)
+    assert hcl(text).config.limits.request_limits == Rates("enforcing", 500, 0.5)
     partly = hcl('limits { request_limits { mode = "permissive" } }').config
-    assert partly.limits.request_limits == RequestLimitsSection("permissive", -1, -1)
+    assert partly.limits.request_limits == Rates("permissive", -1, -1)
 
 
 @pytest.mark.parametrize("number", [0, -1])
@@ -318,7 +319,7 @@ def test_limits_that_are_not_positive_mean_what_they_mean_in_consul(number: int)
     assert limits.rpc_max_conns_per_client <= 0
     assert (limits.rpc_rate, limits.rpc_max_burst) == (-1, 1000)
     assert (limits.rpc_handshake_timeout_s, limits.https_handshake_timeout_s) == (5, 5)
-    assert (config.raft.snapshot_interval_s, config.leave_drain_time_s) == (30, 5)
+    assert (config.raft.snapshot_interval_s, config.performance.leave_drain_time_s) == (30, 5)
     assert (config.acl.policy_ttl_s, config.acl.role_ttl_s) == (30, 30)
 
 
@@ -330,8 +331,8 @@ def test_no_log_entries_are_the_default_and_a_negative_number_is_no_limit() -> N
 
 
 def test_pre_votes_can_be_turned_off_as_in_current_consul() -> None:
-    assert hcl("").config.raft.pre_vote
-    assert not hcl("raft_prevote_disabled = true").config.raft.pre_vote
+    assert raft_config(hcl("").config.raft).pre_vote
+    assert not raft_config(hcl("raft_prevote_disabled = true").config.raft).pre_vote
 
 
 def test_reload_sorts_the_changes() -> None:

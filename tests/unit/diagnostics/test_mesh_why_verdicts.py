@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.diagnostics.explanation import collector, diagnosis
 from proconsul.domain import errors
 from proconsul.domain.catalog import types as catalog
@@ -22,6 +21,8 @@ from proconsul.domain.mesh.intentions import types as intention
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
+from proconsul.settings.acl import AclSettings
+from tests.support.configs import changed
 from tests.support.endpoint_support import may, registration
 from tests.support.why_support import NOW, ROOT, ROOTS, TwoDatacenters, certificate, to_api
 
@@ -209,7 +210,7 @@ def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
 
 
 def test_the_most_exact_intention_decides_and_else_the_default(mesh: TwoDatacenters) -> None:
-    mesh.dc2.config = replace(mesh.dc2.config, acl=AclSettings(enabled=True, default_policy="deny"))
+    mesh.dc2.config = changed(mesh.dc2.config, acl=AclSettings(enabled=True, default_policy="deny"))
     assert mesh.outcome() == "unknown at intention: default-differs"
     mesh.default_allows = False
     assert mesh.outcome() == "fails at intention: denied-by-default"

@@ -4,24 +4,38 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
 
 from proconsul.app.watches import parse_plans
-from proconsul.config import support
+from proconsul.config import unused
 from proconsul.config.load import load_config
 from proconsul.domain.acl.rules import Resource
 from proconsul.domain.api import watches
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.config_entries.kinds import MeshConfigEntry
+from proconsul.settings.declare import SettingGroup, declarations
 from scripts.references import routes, settings
-from scripts.references.markdown import SOURCE, DescriptionError, read
+from scripts.references.markdown import SOURCE, DescriptionError
 from scripts.references.pages import FOLDER, pages
 from scripts.references.structs import FieldTables
+from tests.support.setting_effects import built_with, effect
 
-NOT_VARIED = ("auto_config", "audit.*.type", "audit.*.format", "audit.*.delivery_guarantee")
-"""The generator finds no valid change of these, so the page says that a reload does not apply them."""
+NOT_VARIED = (
+    "auto_config",
+    "raft_protocol",
+    "audit.*.type",
+    "audit.*.format",
+    "audit.*.delivery_guarantee",
+)
+"""No sample is a valid change of these."""
+
+
+def is_below(key: str, patterns: Iterable[str]) -> bool:
+    return any(fnmatchcase(f"{key}.", f"{pattern}.*") for pattern in patterns)
 
 
 def page(name: str) -> str:
@@ -38,10 +52,12 @@ def test_everything_is_described_and_the_pages_are_current() -> None:
     assert not stale, "run `make references`"
 
 
-def test_a_new_setting_needs_a_description(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(settings.TYPES, "ports.gopher", "int")
-    with pytest.raises(DescriptionError, match=r"settings\.toml: describe ports\.gopher"):
-        settings.settings()
+def test_a_new_setting_needs_a_description() -> None:
+    class Gopher(SettingGroup, frozen=True):
+        gopher_port: int = 70
+
+    with pytest.raises(DescriptionError, match="describe gopher_port in a docstring"):
+        settings.describe(*declarations(Gopher))
 
 
 def test_a_new_field_needs_a_description() -> None:
@@ -64,20 +80,24 @@ def test_writing_a_documented_default_changes_nothing() -> None:
         setting.key
         for setting in settings.settings()
         if setting.default.startswith("`")
-        and setting.key != "bind_addr"  # `build` sets it
-        and settings.build(setting.key, json.loads(setting.default.strip("`")))
-        != settings.build(setting.key)
+        and setting.key != "bind_addr"  # `built_with` sets it
+        and built_with(setting.key, json.loads(setting.default.strip("`")))
+        != built_with(setting.key)
     ]
     assert changing == []
 
 
-def test_settings_have_an_effect_unless_the_page_denies_it() -> None:
-    described = {setting.key for setting in settings.settings()}
-    ignored = settings.matching([*read(settings.FILE)["ignored"], *support.WITHOUT_EFFECT])
-    idle = {key for key in described if not any(settings.effect(key))}
-    assert idle - set(settings.matching(NOT_VARIED)) == set()
-    effective = {key for key in set(ignored) - described if any(settings.effect(key))}
-    assert effective == {"tls_prefer_server_cipher_suites"}  # only /v1/agent/self shows it
+def test_settings_have_the_effect_that_the_page_promises() -> None:
+    for setting in settings.settings():
+        if not is_below(setting.key, NOT_VARIED):
+            changes = effect(setting.key)
+            assert any(changes), setting.key
+            assert setting.reloadable is not bool(changes.needs_restart), setting.key
+
+
+def test_ignored_settings_have_no_effect() -> None:
+    ignored = [*settings.ignored(), *unused.WITHOUT_EFFECT]
+    assert [key for key in settings.TYPES if is_below(key, ignored) and any(effect(key))] == []
 
 
 def test_the_examples_of_configuration_files_are_valid(tmp_path: Path) -> None:

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import asdict
 
-from proconsul.config.defaults import default_source
 from proconsul.config.schema import ROOT as SETTINGS
+from proconsul.settings.network import Ports
 from tests.unit.docs.code_values import value_at
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -144,7 +145,7 @@ def test_settings_that_are_named_exist() -> None:
 
 
 def test_ports_are_the_defaults() -> None:
-    defaults = default_source().tree["ports"]
+    defaults = asdict(Ports())
     rows = re.findall(r"(?m)^\| (\d+) TCP.*`ports\.(\w+)` \|$", PAGE)
     assert len(rows) == 8
     assert {name for port, name in rows if defaults[name] not in {int(port), -1}} == set()

@@ -74,7 +74,7 @@ def test_any_damage_to_the_line_is_noticed_but_wrapping_is_not_damage() -> None:
 
 
 async def test_a_peer_without_a_certificate_can_only_enrol(cluster: Cluster) -> None:
-    address, rpc = cluster.first.config.rpc_advertise, Purpose.RPC_SINGLE.alpn
+    address, rpc = cluster.first.config.addresses.rpc_advertise, Purpose.RPC_SINGLE.alpn
     invite = ("Invitation.Create", encode(InviteRequest(token=ROOT, target="dc1")))
     roots = ("Enrolment.Roots", b"\x80")
     await _call(address, [enrolment.ALPN], roots)
@@ -104,7 +104,7 @@ async def test_a_hello_may_arrive_in_parts_and_a_silent_peer_is_dropped(
     monkeypatch.setattr(enrolment, "REQUEST_S", 0.01)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = _anonymous(enrolment.ALPN).wrap_bio(incoming, outgoing)
-    tcp = await connect(cluster.first.config.rpc_advertise, _deadline())
+    tcp = await connect(cluster.first.config.addresses.rpc_advertise, _deadline())
     with suppress(ssl.SSLWantReadError):
         tls.do_handshake()
     for size in (1, 3, 50, -1):

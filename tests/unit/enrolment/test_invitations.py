@@ -260,7 +260,9 @@ async def test_a_client_of_a_secondary_needs_only_its_own_servers(cluster: Clust
     await until(lambda: cluster.first.router.has_datacenter("dc2"))
     line = await cluster.invite("dc2", "client", uses=2)
     # The first address stands for a server of another datacenter with the same private address.
-    local = replace(line, gateways=(), servers=(cluster.first.config.rpc_advertise, *line.servers))
+    local = replace(
+        line, gateways=(), servers=(cluster.first.config.addresses.rpc_advertise, *line.servers)
+    )
     got = await enrol(local, applicant("web"))
     assert got.retry_join[0] == host_port(secondary.lan.local().address)
 

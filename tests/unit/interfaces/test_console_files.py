@@ -7,19 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.app.http import _console_routes, http_config
+from proconsul.app.http import _console_routes
 from proconsul.config.errors import SettingError
 from proconsul.config.load import load_config
 from proconsul.interfaces.console.files import PAGE
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
+from tests.support.configs import runtime_config
 from tests.support.http_asking import get
 from tests.support.http_fake_agent import FakeAgent
 
 
 def agent(*flags: str) -> HttpApi:
     config = load_config(("-data-dir=/nonexistent/d", "-bind=127.0.0.1", "-node=n1", *flags)).config
-    return build_api(FakeAgent(), http_config(config, str), *_console_routes(config))
+    return build_api(FakeAgent(), runtime_config(ui=config.ui), *_console_routes(config))
 
 
 @pytest.mark.parametrize(

@@ -11,12 +11,12 @@ import pytest
 
 from proconsul.config.errors import SettingError
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
 from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.interfaces.http import metrics_proxy
 from proconsul.net.http import Response
+from proconsul.settings.agent import AgentConfig
 from tests.support.http_asking import ask, make
 
 NODES, SERVICES = 'node_prefix "" { policy = "read" }\n', 'service_prefix "" { policy = "read" }\n'
@@ -55,7 +55,7 @@ async def proxied(
         async with await asyncio.start_server(backend, "127.0.0.1", 0) as server:
             url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/base/"
             settings = configured(f'base_url = "{url}" {CREDENTIALS} {more}', provider).ui_metrics
-            api, agent = make(console_path="/ui/", ui_metrics=lambda: settings)
+            api, agent = make(ui_enabled=True, ui_metrics=settings)
             agent.access = SimpleNamespace(authorizer=permissions)
             private = dict.fromkeys(("x_consul_token", "authorization", "cookie"), "private")
             return await ask(api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private)

@@ -13,9 +13,9 @@ from libcloud import security
 
 import proconsul
 from proconsul.cluster.discovery.resolver import JoinResolver
-from proconsul.domain.operator.scheduled_snapshots import S3Settings
 from proconsul.net import trust
 from proconsul.server.scheduled_snapshots import s3
+from proconsul.settings.snapshots import S3Settings
 from proconsul.util.errors import ConfigError, ProconsulError
 from tests.support.blocking import run_blocking
 from tests.support.tls_shapes import NAME, STRICTER, Shape, is_accepted_by, write_files

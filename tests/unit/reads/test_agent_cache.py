@@ -29,12 +29,13 @@ from proconsul.domain.options import DatacentersRequest, ServiceSpecificRequest
 from proconsul.reads.agent_cache import cache as cache_module
 from proconsul.reads.agent_cache import entries as cache_entries
 from proconsul.reads.agent_cache import types as cache_types
-from proconsul.reads.agent_cache.cache import Cache, CacheMeta, CacheOptions
+from proconsul.reads.agent_cache.cache import Cache, CacheMeta
 from proconsul.reads.agent_cache.types import DATACENTERS, HEALTH_SERVICES
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.clients import client
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 
@@ -322,7 +323,10 @@ def test_no_kind_of_answer_is_refreshed_for_a_token_without_permissions() -> Non
 
 
 async def test_fetches_of_an_entry_are_limited() -> None:
-    async with running_cache(CacheOptions(fetch_rate=0.5, fetch_burst=2)) as (cache, servers):
+    async with running_cache(CacheOptions(entry_fetch_rate=0.5, entry_fetch_max_burst=2)) as (
+        cache,
+        servers,
+    ):
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(20):
             servers.change()

@@ -14,8 +14,8 @@ import pytest
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.tokens import AgentTokens
+from proconsul.app import build
 from proconsul.app.http import HttpInterface
 from proconsul.app.server import Server
 from proconsul.app.server_core import ServerCore
@@ -32,7 +32,7 @@ from proconsul.testing.ports import free_port
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from tests.support.promotion_support import MASTER
-from tests.support.server_support import LOOPBACK, client, identity, server_config
+from tests.support.server_support import LOOPBACK, client, client_config, server_config
 from tests.support.single_server import call, error_of, leading_server
 
 Get = Callable[[str], Awaitable[int]]
@@ -91,8 +91,10 @@ async def test_decisions_that_bypass_the_log_always_need_the_quorum(
 async def _http_api(role: str) -> AsyncIterator[tuple[Server, Get]]:
     """Yields a leader, and a function that returns the status of a GET to it or to its client."""
     port, is_server = free_port(), role == "server"
-    leader = ServerCore(server_config("s1", rpc_hold_s=0), Metrics(), CallLimit(Metrics()))
-    cores = {"s1": leader} if is_server else {"s1": leader, "c1": client("c1", rpc_hold_s=0)}
+    leader = ServerCore(server_config("s1", rpc_hold_timeout_s=0), Metrics(), CallLimit(Metrics()))
+    cores = (
+        {"s1": leader} if is_server else {"s1": leader, "c1": client("c1", rpc_hold_timeout_s=0)}
+    )
 
     async def get(path: str) -> int:
         reader, writer = await asyncio.open_connection(LOOPBACK, port)
@@ -103,9 +105,7 @@ async def _http_api(role: str) -> AsyncIterator[tuple[Server, Get]]:
 
     async with AsyncExitStack() as stack:
         for name, core in cores.items():
-            settings = AgentSettings(
-                identity(name), is_server=core is leader, address=LOOPBACK, data_dir=None
-            )
+            settings = client_config(name, server=core is leader, advertise=LOOPBACK)
             agent = Agent(settings, Metrics(), core, AgentTokens(), None)
             stack.push_async_callback(agent.aclose)
             await agent.start([], [])
@@ -113,7 +113,9 @@ async def _http_api(role: str) -> AsyncIterator[tuple[Server, Get]]:
         await agent.core.lan.join([host_port(leader.lan.local().address)])
         await call(leader.server, "KVS.Apply", op="set", dir_ent=DirEntry.of("a"))
         config, _ = load_config(["-dev", f"-http-port={port}"])
-        http = HttpInterface(agent, config, None, TaskScope("http"))
+        http = HttpInterface(
+            agent, build.runtime_config(config, agent.tokens), None, TaskScope("http")
+        )
         stack.push_async_callback(http.aclose)
         await http.start()
         yield leader.server, get

@@ -15,7 +15,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.outages import Outages
 from proconsul.rpc.table import (
     Call,
@@ -25,6 +25,7 @@ from proconsul.rpc.table import (
     EndpointTable,
 )
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 

@@ -8,8 +8,9 @@ import pytest
 
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
+from proconsul.rpc.blocking import AHEAD_S, block, wait_s
 from proconsul.rpc.routing.cross_dc import CALL_S, deadline_of
+from proconsul.settings.limits import BlockingLimits
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult

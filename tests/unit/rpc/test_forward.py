@@ -23,11 +23,12 @@ from proconsul.raft.errors import ApplyTimeout, Halted
 from proconsul.rpc import forward, methods
 from proconsul.rpc.dialer import Destination, DialStage, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing import cross_dc, outages
 from proconsul.rpc.table import Call, Cost, Endpoint, EndpointTable, Method
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.runtime.scheduler import budget_s
+from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util import throttle
@@ -587,7 +588,7 @@ async def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> No
 async def test_calls_of_other_agents_count_against_the_request_limits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    limits = RequestLimits(Metrics(), lambda: True, Rates("enforcing", write=0))
+    limits = RequestLimits(Metrics(), lambda: True, Rates("enforcing", write_rate=0))
     monkeypatch.setattr(FakeServer, "request_limits", limits)
     forwarder = new_forwarder(FakeServer(is_leader=True))
     assert await forwarder.dispatch("KVS.Get", encode(HERE), PEER)

@@ -9,9 +9,10 @@ import pytest
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.rpc import methods
-from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.outcome import may_repeat
 from proconsul.rpc.table import Method
+from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 
 READ, WRITE = methods.KVS_GET, methods.KVS_APPLY
@@ -37,7 +38,7 @@ class Limited:
 
 @pytest.mark.virtual_time
 async def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_together() -> None:
-    server = Limited(Rates("enforcing", read=10, write=5))
+    server = Limited(Rates("enforcing", read_rate=10, write_rate=5))
     assert server.admitted(methods.KVS_GET) == 100
     assert server.admitted(methods.KVS_APPLY) == 50
 
@@ -47,7 +48,7 @@ async def test_a_permissive_server_refuses_nothing_and_tells(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    server = Limited(Rates("permissive", read=0, write=0))
+    server = Limited(Rates("permissive", read_rate=0, write_rate=0))
     assert server.admitted(methods.KVS_APPLY, of=1) == 1
     (counter,) = server.metrics.summary()["Counters"]
     assert counter["Name"] == "consul.rpc.rate_limit.exceeded"
@@ -60,7 +61,9 @@ async def test_a_permissive_server_refuses_nothing_and_tells(
     ]
 
 
-@pytest.mark.parametrize("rates", [Rates("disabled", read=0, write=0), Rates("enforcing")])
+@pytest.mark.parametrize(
+    "rates", [Rates("disabled", read_rate=0, write_rate=0), Rates("enforcing")]
+)
 @pytest.mark.virtual_time
 async def test_a_disabled_limit_and_a_negative_one_are_none(rates: Rates) -> None:
     server = Limited(rates)
@@ -69,20 +72,20 @@ async def test_a_disabled_limit_and_a_negative_one_are_none(rates: Rates) -> Non
 
 @pytest.mark.virtual_time
 async def test_who_repairs_a_cluster_gets_through() -> None:
-    server = Limited(Rates("enforcing", read=0, write=0))
+    server = Limited(Rates("enforcing", read_rate=0, write_rate=0))
     assert server.admitted(methods.STATUS_LEADER) == 1000
     assert server.admitted(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS) == 1000
 
 
 @pytest.mark.virtual_time
 async def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> None:
-    leader = Limited(Rates("enforcing", read=0, write=0), leads=True).limits
+    leader = Limited(Rates("enforcing", read_rate=0, write_rate=0), leads=True).limits
     with pytest.raises(RetryElsewhereError):
         leader.admit(READ)
     with pytest.raises(RetryLaterError):
         leader.admit(WRITE)
     with pytest.raises(RetryElsewhereError):
-        Limited(Rates("enforcing", write=0)).limits.admit(WRITE)
+        Limited(Rates("enforcing", write_rate=0)).limits.admit(WRITE)
 
 
 def test_a_client_agent_asks_another_server() -> None:
@@ -92,8 +95,8 @@ def test_a_client_agent_asks_another_server() -> None:
 
 @pytest.mark.virtual_time
 async def test_a_reload_changes_the_limits_and_keeps_what_was_used_of_the_others() -> None:
-    server = Limited(Rates("enforcing", read=1, write=1))
+    server = Limited(Rates("enforcing", read_rate=1, write_rate=1))
     assert server.admitted(methods.KVS_GET) == server.admitted(methods.KVS_APPLY) == 10
-    server.limits.change(Rates("enforcing", read=2, write=1))
+    server.limits.change(Rates("enforcing", read_rate=2, write_rate=1))
     assert server.admitted(methods.KVS_GET) == 20
     assert server.admitted(methods.KVS_APPLY) == 0

@@ -18,10 +18,11 @@ from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.dns_server import DnsListener
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 

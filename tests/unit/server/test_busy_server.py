@@ -12,8 +12,8 @@ import pytest
 from proconsul.app.server import Server
 from proconsul.domain.kv import types as kv
 from proconsul.gossip.core.serf import MemberStatus
-from proconsul.raft.core.types import Config
 from proconsul.rpc import methods
+from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from tests.support.server_support import running, server_config
@@ -38,7 +38,9 @@ async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
     metrics = [Metrics() for _ in range(3)]
     servers = [
         Server(
-            server_config(f"s{i}", tmp_path / f"s{i}", bootstrap_expect=3, raft=Config.scaled(4)),
+            server_config(
+                f"s{i}", tmp_path / f"s{i}", bootstrap_expect=3, raft=RaftSection(4.0, 4.0, 2.0)
+            ),
             counted,
         )
         for i, counted in enumerate(metrics)
@@ -56,7 +58,7 @@ async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
 
         assert [server.raft.stats()["term"] for server in servers] == terms
         assert leader.is_leader
-        assert 0 < silence_s < Config.scaled(4).heartbeat_timeout_s
+        assert 0 < silence_s < 4.0
         assert "no acks received" not in caplog.text, "a probe was not answered in time"
         await asyncio.sleep(0.1)  # what gossip has told meanwhile
         for server, counted in zip(servers, metrics, strict=True):

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from proconsul.server import departure
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.configs import runtime_config
 
 
 class _Raft:
@@ -35,7 +36,7 @@ async def test_leadership_that_comes_late_is_passed_on() -> None:
         async def leave(self) -> None:
             raft.is_leader = True  # another one that leaves has just handed over to us
 
-    config = SimpleNamespace(identity=SimpleNamespace(node_id="a"), leave_drain_s=0.0)
+    config = runtime_config(identity=SimpleNamespace(node_id="a"), leave_drain_time_s=0.0)
     gossip, routes = SimpleNamespace(wan=None, lan=_Pool()), SimpleNamespace(is_leaving=False)
     async with asyncio.timeout(30):
         await departure.leave(*cast("Any", (config, raft, gossip, routes)))

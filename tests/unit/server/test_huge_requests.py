@@ -12,7 +12,6 @@ import msgspec
 import pytest
 from msgspec import Raw
 
-from proconsul.acl.settings import AclSettings
 from proconsul.app.server import Server
 from proconsul.domain.base import decode, encode, non_optional, raw_bytes
 from proconsul.domain.catalog.bounds import MESH_NAME_CHARS_MAX
@@ -25,6 +24,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
+from proconsul.settings.acl import AclSettings, AclTokens
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
@@ -132,7 +132,7 @@ async def test_no_large_field_of_an_anonymous_request_reaches_the_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.CRITICAL)  # parallel workers cannot report a log that is not UTF-8
-    acl = AclSettings(enabled=True, default_policy="deny", master_token=MASTER)
+    acl = AclSettings(enabled=True, default_policy="deny", tokens=AclTokens(master=MASTER))
     config = server_config("s1", bootstrap=True, acl=acl, connect_enabled=True, reconcile_s=600)
     server = Server(config, Metrics())
     async with running(server):

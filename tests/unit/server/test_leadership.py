@@ -8,18 +8,19 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.cluster import pools
 from proconsul.domain import errors
 from proconsul.domain.kv import types as kv
-from proconsul.raft.core.types import Config, RaftError
+from proconsul.raft.core.types import RaftError
 from proconsul.rpc import methods
 from proconsul.server import leader as leader_module
 from proconsul.server.subsystem import Subsystem
+from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
+from tests.support.configs import changed
 from tests.support.server_support import running, server_config
 
 ELECTION_S = 10.0
@@ -36,11 +37,11 @@ async def _three_servers(
     tmp_path: Path, hold_s: float = 30.0
 ) -> AsyncIterator[tuple[Server, list[Server]]]:
     """Run `test(leader, the others)`. Elections are as slow as `ELECTION_S`, except the first."""
-    slow = Config(ELECTION_S, ELECTION_S, ELECTION_S)
+    slow = RaftSection(ELECTION_S, ELECTION_S, ELECTION_S)
     servers = []
     for name in ("s1", "s2", "s3"):
         config = server_config(
-            name, tmp_path / name, bootstrap_expect=3, raft=slow, rpc_hold_s=hold_s
+            name, tmp_path / name, bootstrap_expect=3, raft=slow, rpc_hold_timeout_s=hold_s
         )
         servers.append(Server(config, Metrics()))
     async with asyncio.timeout(60), running(*servers):
@@ -132,7 +133,7 @@ async def test_who_cannot_establish_leadership_gives_it_to_others(
 
 async def test_without_others_nothing_is_handed_over(tmp_path: Path) -> None:
     config = server_config("s1", tmp_path, bootstrap=True)
-    server = Server(replace(config, leave_drain_s=0.0), Metrics())
+    server = Server(changed(config, leave_drain_time_s=0.0), Metrics())
     async with asyncio.timeout(20), running(server):
         await until(lambda: server.ready_for_consistent_reads)
         await server.leave()

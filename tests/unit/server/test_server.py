@@ -61,7 +61,7 @@ async def test_a_server_alone_leads_registers_itself_and_answers() -> None:
         services = server.store.catalog.node_services("s1").value
         assert services is not None
         assert services.services is not None
-        assert services.services["consul"].port == server.config.rpc_bind[1]
+        assert services.services["consul"].port == server.config.addresses.rpc_bind[1]
         await server.call(methods.KVS_APPLY, _put("a"))
         answer = await server.call(methods.KVS_GET, _get("a", require_consistent=True))
         assert answer.entries[0].key == "a"
@@ -432,13 +432,13 @@ def _node_id(server: Server, name: str) -> str:
 
 
 async def test_a_client_without_servers_says_so() -> None:
-    alone = client("c1", rpc_hold_s=0.05)
+    alone = client("c1", rpc_hold_timeout_s=0.05)
     async with running(alone):
         with pytest.raises(errors.NoServersError):
             await alone.call(methods.KVS_GET, _get("a"))
         with pytest.raises(JoinError):
             await alone.lan.join(["127.0.0.1:1"])
-        limited = client("c2", rpc_hold_s=0.01)
+        limited = client("c2", rpc_hold_timeout_s=0.01)
         limited.limit.change(0.001, 1)
         with pytest.raises(errors.NoServersError):
             await limited.call(methods.KVS_GET, _get("a"))

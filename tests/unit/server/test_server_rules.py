@@ -77,8 +77,8 @@ def test_tags_are_consuls() -> None:
     assert (lan["expect"], lan["bootstrap"], lan["wan_join_port"]) == ("3", "1", "0")
     assert "wan_join_port" not in server_tags(wan, wan=True)
     assert "use_tls" not in lan
-    tls = replace(CONFIG.tls, verify_outgoing=True, ca_file="ca.pem")
-    assert server_tags(replace(CONFIG, tls=tls), wan=True)["use_tls"] == "1"
+    tls = replace(CONFIG.rpc_tls, verify_outgoing=True, ca_file="ca.pem")
+    assert server_tags(replace(CONFIG, rpc_tls=tls), wan=True)["use_tls"] == "1"
     assert client_tags(CONFIG.identity)["role"] == "node"
     for tags in (lan, client_tags(CONFIG.identity)):
         assert (tags["build"], tags["proconsul"]) == ("1.8.7:", VERSION), "who runs what"

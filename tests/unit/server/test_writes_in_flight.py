@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.app.server import Server
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
@@ -20,6 +19,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.rpc import methods
 from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
+from proconsul.settings.acl import AclSettings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from tests.support.server_support import running, server_config

@@ -18,7 +18,8 @@ from proconsul.domain.federation.states import FederationState, FederationStateR
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.domain.mesh.ca.types import CAConfiguration, CARequest, CARoot
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT, AutopilotSetConfigRequest
+from proconsul.domain.operator.types import AutopilotSetConfigRequest
+from proconsul.settings.raft import DEFAULT_AUTOPILOT
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES

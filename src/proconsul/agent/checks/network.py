@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
-from proconsul.util import defaults
+from proconsul.settings.services import Checks
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gourl import is_downgrade, parse_url
@@ -94,7 +94,7 @@ async def http_probe(
     context: ssl.SSLContext | None = None,
     server_name: str = "",
     timeout_s: float = 10.0,
-    output_max: int = defaults.CHECK_OUTPUT_MAX,
+    output_max: int = Checks().output_max_size,
 ) -> ClientResponse:
     """Sends a request and follows redirects, as Go's client does. Raises `ProbeError`.
 

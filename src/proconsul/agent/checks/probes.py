@@ -20,11 +20,14 @@ from proconsul.agent.checks.network import (
     udp_probe,
 )
 from proconsul.agent.checks.scripts import ScriptResult, run_script
+from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from proconsul.net.outbound import tls_context
+from proconsul.net.tls_config import TlsContexts
 from proconsul.runtime.workers import load
-from proconsul.util import defaults
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.services import Checks
 from proconsul.util.address import parse_host_port
 from proconsul.util.goduration import format_duration
 from proconsul.util.redact import redact_password
@@ -43,7 +46,7 @@ class CheckSpec:
     how: CheckType
     token: str = field(default="", repr=False)
     """The check's own token, with which an alias of another node's service asks the servers."""
-    output_max: int = defaults.CHECK_OUTPUT_MAX
+    output_max: int = Checks().output_max_size
     deregister_after_s: float = 0.0
     """Deregister the service once it was critical for this long; 0: never."""
     is_configured: bool = False
@@ -69,6 +72,14 @@ class AgentTls:
     def __init__(self, context: Callable[..., ssl.SSLContext], server_name: str) -> None:
         """`context(verify, alpn="")` makes a TLS context. Certificates must be for `server_name`."""
         self.context, self.server_name = context, server_name
+
+
+def check_tls(config: AgentConfig, contexts: TlsContexts | None) -> AgentTls | None:
+    """The agent's own certificates for its checks; None if checks do not show them."""
+    if not config.checks.enable_agent_tls_for_checks:
+        return None
+    contexts = contexts or TlsContexts(tls_config(config))
+    return AgentTls(contexts.for_checks, config.tls.server_name or config.node_name)
 
 
 class Probes:

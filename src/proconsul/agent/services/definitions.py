@@ -9,7 +9,7 @@ import msgspec
 
 from proconsul.agent.capacity import Claim, check_claim, repeated_bytes, service_claim
 from proconsul.agent.checks.probes import CheckSpec
-from proconsul.agent.config import AgentSettings
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.catalog.bounds import long_check_id
 from proconsul.domain.catalog.definitions import CheckType, DefinitionError, ServiceDefinition
 from proconsul.domain.catalog.types import (
@@ -37,7 +37,7 @@ class Defined(NamedTuple):
     """The capacity that the service and its checks need."""
 
 
-def defined_by(definition: ServiceDefinition, settings: AgentSettings, *, local: bool) -> Defined:
+def defined_by(definition: ServiceDefinition, settings: RuntimeConfig, *, local: bool) -> Defined:
     """Returns the service and its checks. Raises `DefinitionError` if one of the checks may not run.
 
     `local` is True if the definition comes from the configuration and not over HTTP.
@@ -102,7 +102,7 @@ def service_check(
     )
 
 
-def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) -> None:
+def require_runnable(check: CheckType, settings: RuntimeConfig, *, local: bool) -> None:
     """Raises `DefinitionError` for a check that makes no sense, and for a script that is not allowed.
 
     `local` is True if the definition comes from the configuration and not over HTTP.
@@ -123,12 +123,12 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
             raise DefinitionError(f"Check is not valid: its URL or address is refused: {problem}")
     if not check.script_args:
         return
-    if local and not settings.local_scripts:
+    if local and not settings.checks.enable_local_script_checks:
         raise DefinitionError(
             "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or "
             "'enable_local_script_checks' to true"
         )
-    if not local and not settings.remote_scripts:
+    if not local and not settings.checks.enable_script_checks:
         raise DefinitionError(
             "Scripts are disabled on this agent from remote calls; to enable, configure "
             "'enable_script_checks' to true"
@@ -152,13 +152,13 @@ def require_capacity(service: NodeService, checks: int, token: str) -> None:
 
 
 def check_spec(
-    check_id: str, how: CheckType, token: str, settings: AgentSettings, *, local: bool
+    check_id: str, how: CheckType, token: str, settings: RuntimeConfig, *, local: bool
 ) -> CheckSpec:
     """The check within the limits that the settings have for its output and its deregistration."""
-    output_max = settings.check_output_max
+    output_max = settings.checks.output_max_size
     if how.output_max_size > 0:
         output_max = min(output_max, how.output_max_size)
     deregister_after_s = how.deregister_critical_service_after_ns / _SECOND_NS
     if deregister_after_s:
-        deregister_after_s = max(deregister_after_s, settings.deregister_after_min_s)
+        deregister_after_s = max(deregister_after_s, settings.checks.deregister_interval_min_s)
     return CheckSpec(check_id, how, token, output_max, deregister_after_s, local)

@@ -14,9 +14,8 @@ import msgspec
 from proconsul.agent.capacity import check_claim
 from proconsul.agent.checks.aliases import AliasChecks
 from proconsul.agent.checks.exposed import ExposedChecks
-from proconsul.agent.checks.probes import CheckSpec, Probes
+from proconsul.agent.checks.probes import AgentTls, CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.agent.services.central_config import CentralConfig
 from proconsul.agent.services.definitions import (
@@ -33,6 +32,7 @@ from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.agent.services.sidecars import expand_sidecar, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.catalog.definitions import (
     CheckDefinition,
     CheckType,
@@ -57,7 +57,7 @@ class Registrations:
 
     def __init__(
         self,
-        settings: AgentSettings,
+        settings: RuntimeConfig,
         state: LocalState,
         caller: RpcCaller,
         tokens: AgentTokens,
@@ -65,13 +65,14 @@ class Registrations:
         rng: Rng,
         clock: Clock,
         resolve: ResolveAuthorizer,
+        tls: AgentTls | None = None,
     ) -> None:
         """Checks run in `scope`. `resolve` decides which services alias checks may follow."""
         self._settings, self._state, self._clock = settings, state, clock
-        self._files = Persisted(settings.data_dir)
+        self._files = Persisted(settings.data_path)
         self.in_order, self.flushed = InOrder(scope).run, self._files.flushed
-        self.exposed = ExposedChecks(state, self._spec, settings.expose_ports)
-        self._probes = Probes(settings.check_tls, self.exposed.routed)
+        self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
+        self._probes = Probes(tls, self.exposed.routed)
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
@@ -82,13 +83,14 @@ class Registrations:
             tokens,
             state.add_service,
             files=self._files,
-            enabled=settings.central_service_config,
+            enabled=settings.enable_central_service_config,
         )
         self.maintenance = Maintenance(state, self._files, clock, self.remove_check)
 
-    def reconfigure(self, settings: AgentSettings) -> None:
+    def reconfigure(self, settings: RuntimeConfig) -> None:
         """Take over what a reload may change of the settings."""
-        self._state.discard_output = settings.discard_check_output
+        self._settings = settings
+        self._state.discard_output = settings.checks.discard_output
 
     def _spec(self, check_id: str) -> CheckSpec | None:
         return self.runner.spec(check_id)
@@ -158,7 +160,7 @@ class Registrations:
 
         Raises `ProconsulError`.
         """
-        return expand_sidecar(definition, known, self._settings.sidecar_ports)
+        return expand_sidecar(definition, known, self._settings.ports.sidecar_range)
 
     def remove_service(self, service_id: str) -> None:
         """Raises `UnknownIdError`."""

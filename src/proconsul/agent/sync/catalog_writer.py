@@ -12,10 +12,10 @@ import logging
 import msgspec
 from msgspec import Struct, field
 
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import CheckEntry, LocalState, ServiceEntry
 from proconsul.agent.sync.refusals import is_refusal, missing_permission
 from proconsul.agent.tokens import AgentTokens
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import (
@@ -53,17 +53,17 @@ class NodeIdentity(Struct, frozen=True):
     locality: Locality | None = None
 
     @classmethod
-    def of(cls, settings: AgentSettings) -> NodeIdentity:
+    def of(cls, settings: RuntimeConfig) -> NodeIdentity:
         """The node of an agent with these settings."""
         identity = settings.identity
         return cls(
             identity.datacenter,
             identity.node_name,
             identity.node_id,
-            settings.address,
-            dict(settings.tagged_addresses),
-            dict(settings.node_meta),
-            settings.locality,
+            settings.addresses.advertise,
+            dict(settings.addresses.tagged),
+            settings.catalog_meta,
+            Locality(**settings.locality) if any(settings.locality.values()) else None,
         )
 
 

@@ -12,8 +12,8 @@ from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
 from proconsul.config.node_id import resolve_node_id
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError
 
 

@@ -12,16 +12,16 @@ from msgspec import Struct, field
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import CONSUL_1_9, THIS_BUILD, Support, consul_release, support_of
-from proconsul.config import support
+from proconsul.config import support, unused
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
-from proconsul.config.model import AgentConfig
 from proconsul.config.sources import ConfigSource, read_paths
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.bounds import excess_in_service
 from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import read_archive
+from proconsul.settings.agent import AgentConfig
 from proconsul.state import peerings
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs, unshareable
@@ -210,11 +210,11 @@ class Findings(Struct):
         `running` has the values of settings that are often flags in a unit file.
         """
         merged = merge(self._read(paths))
-        refused = support.in_use(merged, support.UNSUPPORTED)
+        refused = support.in_use(merged, unused.UNSUPPORTED)
         for key in refused:
-            self._lacks(support.UNSUPPORTED[key], [f"{key} in {merged.origin(key)}"])
-        for key in support.in_use(merged, support.WITHOUT_EFFECT):
-            self.warnings.append(f"The setting {key} has no effect: {support.WITHOUT_EFFECT[key]}")
+            self._lacks(refused[key], [f"{key} in {merged.origin(key)}"])
+        for key, why in support.in_use(merged, unused.WITHOUT_EFFECT).items():
+            self.warnings.append(f"The setting {key} has no effect: {why}")
         if not (paths or agent_flags):
             self.unchecked.append(
                 "No configuration and no certificates were checked: add -config-dir"

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.acl.auth.kubernetes import KubernetesValidator
 from proconsul.acl.auth.validators import build_validator
-from proconsul.app import build, secure_ports
+from proconsul.app import secure_ports
 from proconsul.cli.migrate.findings import Findings, Member
-from proconsul.config.model import AgentConfig
+from proconsul.config.tls import tls_config
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.mesh.ca.vault_config import auth_params, parse_vault
@@ -32,6 +32,7 @@ from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage, HopError, Purpose
 from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.settings.agent import AgentConfig
 from proconsul.state.table import AUTH_METHODS
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -74,7 +75,7 @@ def _servers(findings: Findings) -> Iterator[Attempt]:
 
 
 def _load_files(findings: Findings, config: AgentConfig) -> TlsContexts | None:
-    files = build.tls_config(config)
+    files = tls_config(config)
     for path in filter(None, (files.ca_file, files.ca_path, files.cert_file, files.key_file)):
         if not os.access(path, os.R_OK):
             findings.unchecked.append(f"{path} cannot be read, so no handshake was made")

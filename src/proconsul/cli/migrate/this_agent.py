@@ -14,7 +14,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from proconsul.agent.checks.probes import CheckSpec, Probes
+from proconsul.agent.checks.probes import CheckSpec, Probes, check_tls
 from proconsul.agent.services.definitions import check_ids, require_runnable, with_defaults
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.sidecars import expand_sidecar
@@ -23,7 +23,6 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.migrate.findings import Findings
-from proconsul.config.model import AgentConfig
 from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType
@@ -31,6 +30,7 @@ from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, NodeServi
 from proconsul.domain.requirements import unsupported_in_service
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.catalog.registration import prepared_service
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 
@@ -84,13 +84,13 @@ class Rehearsal:
     def __init__(self, findings: Findings, client: Client, config: AgentConfig) -> None:
         """Raises `ProconsulError` if the agent would not start, and `OSError`."""
         self._findings, self._client, self._config = findings, client, config
-        self._settings = build.agent_settings(config)
         self._tokens = AgentTokens(build.tokens_directory(config))
+        self._settings = build.runtime_config(config, self._tokens)
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
         self._services: dict[str, NodeService] = {}
         self._service_tokens: dict[str, str] = {}
         self._checks: dict[str, _Check] = {}
-        self._files = Persisted(self._settings.data_dir)
+        self._files = Persisted(self._settings.data_path)
         self._allows = cache(self._authorize)
         self._read_configured()
         self._read_stored()
@@ -98,7 +98,9 @@ class Rehearsal:
     def _read_configured(self) -> None:
         services, checks = build.definitions(self._config)
         for given in services:
-            for each in expand_sidecar(given, lambda: self._services, self._settings.sidecar_ports):
+            for each in expand_sidecar(
+                given, lambda: self._services, self._settings.ports.sidecar_range
+            ):
                 service = with_defaults(each.service)
                 token = each.token or self._tokens.registration
                 self._services[service.id], self._service_tokens[service.id] = service, token
@@ -208,7 +210,7 @@ class Rehearsal:
         return "" if may_read else _lacks(check.token, f"service:read on {followed.service}")
 
     async def _probe(self, checks: dict[str, CheckType], running: dict[str, Any]) -> None:
-        probes = Probes(tls := build.check_tls(self._config, None))
+        probes = Probes(tls := check_tls(self._config, None))
         slots, findings = asyncio.Semaphore(PROBES_MAX), self._findings
 
         async def compare(check_id: str) -> None:

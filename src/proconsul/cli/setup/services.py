@@ -12,9 +12,10 @@ from proconsul.cli.errors import CommandError
 from proconsul.cli.setup import host, texts
 from proconsul.cli.setup.plan import GATEWAY_PORT, Plan
 from proconsul.cluster import tls_files
-from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.settings.agent import AgentConfig
+from proconsul.settings.network import ListenAddress
 from proconsul.util.address import host_port
 
 GATEWAY_ADMIN_PORT = 19443

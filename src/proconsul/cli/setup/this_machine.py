@@ -24,10 +24,10 @@ from proconsul.cli.setup.upgrade import upgrade
 from proconsul.cluster import tls_files
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
-from proconsul.config.model import AgentConfig
 from proconsul.domain.enrolment.invitations import ID_CHARS, hash_secret
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.pki.pins import pinned_roots
+from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 
 MANAGEMENT_TOKEN_FILE, RECOVERY_TOKEN_FILE = "tokens/management", "tokens/recovery"

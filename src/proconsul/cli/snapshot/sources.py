@@ -15,7 +15,7 @@ from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.domain.operator.scheduled_snapshots import S3Settings, SnapshotSchedule
+    from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 
 STORE_FLAGS = (
     strings_flag(
@@ -60,7 +60,7 @@ def open_snapshot(parsed: Parsed, location: str = "") -> Iterator[BinaryIO]:
 
 def locate(parsed: Parsed, location: str) -> SnapshotSchedule:
     """Returns the settings for a directory or S3 URL. "" is the configured one. Raises `CommandError`."""
-    from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
+    from proconsul.settings.snapshots import SnapshotSchedule
 
     if not location:
         if (configured := _configured(parsed)) is None:
@@ -78,7 +78,7 @@ def _bucket(parsed: Parsed, url: str) -> S3Settings:
     """The configured endpoint and keys apply only to the configured bucket."""
     from msgspec.structs import replace
 
-    from proconsul.domain.operator.scheduled_snapshots import S3Settings
+    from proconsul.settings.snapshots import S3Settings
 
     bucket, _, prefix = url.removeprefix("s3://").partition("/")
     configured = _configured(parsed)

@@ -1,13 +1,12 @@
-"""The settings of scheduled snapshots, and the names of their files."""
+"""The names of the files of scheduled snapshots."""
 
 from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
 from proconsul.domain.base import ReportRecord
-from proconsul.util.section import Section
 
 S3_SCHEME = "s3://"
 DIGEST_CHARS = 8
@@ -15,45 +14,6 @@ _TIME = "%Y%m%dT%H%M%SZ"
 _NAME = re.compile(
     r"proconsul-([a-z0-9_-]+)-(\d{8}T\d{6}Z)-(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})\.snap"
 )
-
-
-class S3Settings(Section, frozen=True):
-    """`snapshot_agent.aws_storage`. Without keys, the environment or the machine's role is used."""
-
-    hidden: ClassVar = frozenset({"access_key_id", "secret_access_key", "session_token"})
-
-    s3_bucket: str = ""
-    s3_key_prefix: str = ""
-    s3_region: str = ""
-    s3_endpoint: str = ""
-    s3_ca_file: str = ""
-    s3_force_path_style: bool = False
-    s3_server_side_encryption: bool = False
-    s3_enable_kms: bool = False
-    s3_kms_key: str = ""
-    access_key_id: str = ""
-    secret_access_key: str = ""
-    session_token: str = ""
-
-
-class SnapshotSchedule(Section, frozen=True):
-    """`snapshot_agent`. If it is enabled, exactly one of `path` and `s3` is set."""
-
-    enabled: bool = False
-    interval_s: float = 3600.0
-    retain: int = 30
-    """0 keeps all snapshots."""
-    timeout_s: float = 600.0
-    local_scratch_path: str = ""
-    path: str = ""
-    s3: S3Settings | None = None
-
-    @property
-    def location(self) -> str:
-        """The directory or `s3://BUCKET/PREFIX`, without a slash at the end."""
-        if self.s3 is None:
-            return self.path.rstrip("/")
-        return f"{S3_SCHEME}{self.s3.s3_bucket}/{self.s3.s3_key_prefix.strip('/')}".rstrip("/")
 
 
 class SnapshotName(NamedTuple):

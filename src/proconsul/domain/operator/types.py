@@ -32,14 +32,6 @@ class AutopilotConfig(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
 
 
-DEFAULT_AUTOPILOT = AutopilotConfig(
-    cleanup_dead_servers=True,
-    last_contact_threshold_ns=200_000_000,
-    max_trailing_logs=250,
-    server_stabilization_time_ns=10_000_000_000,
-)
-
-
 class AutopilotSetConfigRequest(WriteRequest, frozen=True, gc=False):
     datacenter: str = ""
     config: AutopilotConfig = AutopilotConfig()

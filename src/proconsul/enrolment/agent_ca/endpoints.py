@@ -23,8 +23,8 @@ def agent_ca(
     context: ServerContext, raft: RaftNode, network: ServerNetwork, tls: TlsContexts | None
 ) -> Subsystem:
     """Returns the subsystem."""
-    data_dir = context.config.data_dir
-    if not context.config.agent_ca or tls is None or data_dir is None:
+    data_dir = context.config.state_dir
+    if not context.config.agent_ca.enabled or tls is None or data_dir is None:
         return _disabled(context)
     # These load the X.509 library.
     from proconsul.enrolment.agent_ca.renewal import AgentRegistry

@@ -23,7 +23,7 @@ def ca_state(context: ServerContext) -> AgentCaState:
     state = context.store.metadata.get(AGENT_CA).value
     if state is not None:
         return state
-    if not context.config.agent_ca:
+    if not context.config.agent_ca.enabled:
         raise UnmanagedError(context.datacenter)
     raise DomainError(
         f"the agents' CA of {context.datacenter} is not ready; try again, or see its leader's log"
@@ -64,6 +64,6 @@ def issue(
     """
     config, state = context.config, state or ca_state(context)
     signer = signer_for(context, state, state.trust.signing_root.key_id)
-    domain, now, ttl_s = config.identity.domain, utc(context.unix_ns()), config.agent_cert_ttl_s
+    domain, now, ttl_s = config.identity.domain, utc(context.unix_ns()), config.agent_ca.cert_ttl_s
     chain = agent_ca.sign_agent(signer, name, domain, request, now, ttl_s)
     return Issued(chain, state.trust.bundle)

@@ -39,7 +39,7 @@ class WriteFence:
         Raises `TimeoutError` if earlier writes last longer than `rpc_hold_timeout`.
         """
         async with self._pause:
-            async with asyncio.timeout(self._context.config.rpc_hold_s):
+            async with asyncio.timeout(self._context.config.performance.rpc_hold_timeout_s):
                 await self.drain()
             yield
 
@@ -50,7 +50,7 @@ class WriteFence:
         Raises `DomainError` if a handover lasts longer than `rpc_hold_timeout`.
         """
         context, clock = self._context, asyncio.get_running_loop().time
-        deadline = clock() + context.config.rpc_hold_s
+        deadline = clock() + context.config.performance.rpc_hold_timeout_s
         while (handover := open_handover(context)) or self._pause.locked():
             if not handover:
                 async with self._pause:

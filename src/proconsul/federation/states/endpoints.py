@@ -91,7 +91,7 @@ def federation_states(context: ServerContext, port: FederationPort) -> Subsystem
         publishing = FederationStateAntiEntropy(port, context.unix_ns)
         leader_routines["federation-state-anti-entropy"] = publishing.run
         primary_routines["federation-state-pruning"] = lambda: prune_forever(
-            port, config.federation_prune_s
+            port, config.federation_state_prune_interval_s
         )
     endpoints = [
         Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, states.apply),

@@ -84,7 +84,7 @@ async def details(
     snapshots: SnapshotsReport | None,
 ) -> reports.ServerDetails:
     """Returns what only this server knows about itself."""
-    data_dir = context.config.data_dir
+    data_dir = context.config.state_dir
     disk = await asyncio.to_thread(_disk, raft_directory(data_dir)) if data_dir else None
     stats, intervals = raft.stats(), context.metrics.finished(0)
     progress = reports.RaftProgress(

@@ -67,7 +67,7 @@ class FederationPort:
         if locator is not None and tls is not None:
             # has its own counters, so that a diagnosis does not change the metrics
             self.connect = GatewayConnect(tls, GatewayTraffic())
-        self.has_managed_ca = context.config.agent_ca
+        self.has_managed_ca = context.config.agent_ca.enabled
         self.publishing_error = ""
         self._dial_backs: dict[tuple[str, str], SingleFlight[str]] = {}
         self._report = SingleFlight.of_task(

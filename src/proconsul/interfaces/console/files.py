@@ -71,9 +71,9 @@ def _datacenters(api: HttpApi, req: ApiRequest) -> Response:
     Like the list of all datacenters, it needs no token.
     """
     own = api.config.datacenter
-    primary = api.config.primary_datacenter() or own
+    primary = api.config.identity.primary_datacenter or own
     about = {"Datacenter": own, "PrimaryDatacenter": primary}
-    return api.json(req, {**about, "HasPrometheus": api.config.ui_metrics().has_prometheus})
+    return api.json(req, {**about, "HasPrometheus": api.config.ui_metrics.has_prometheus})
 
 
 def _read(root: Path, name: str) -> tuple[bytes, str, str]:

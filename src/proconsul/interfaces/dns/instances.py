@@ -62,7 +62,7 @@ def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[I
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
     found: list[InstanceRecords] = []
     meta_of: dict[str, tuple[Record, ...]] = {}
-    has_meta = shape.qtype == dns.SRV and shape.settings.node_meta_txt
+    has_meta = shape.qtype == dns.SRV and shape.settings.options.enable_additional_node_meta_txt
     for row in rows:
         try:
             instance = _instance(shape, row)

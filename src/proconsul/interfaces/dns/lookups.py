@@ -129,8 +129,8 @@ class Lookups:
             service_tags=[lookup.tag],
             tag_filter=bool(lookup.tag),
             token=self._token,
-            allow_stale=settings.allow_stale,
-            max_age_ns=settings.cache_max_age_ns,
+            allow_stale=settings.options.allow_stale,
+            max_age_ns=int(settings.options.cache_max_age_s * 1e9),
         )
         last = None if needs_server else await self._during_outage(request)
         return last or await self._fresh(HEALTH_SERVICES, request)
@@ -142,7 +142,7 @@ class Lookups:
             return None
         out = await core.views.read_during_outage(request, settings.max_stale_ns)
         if out is None or not any(
-            is_healthy(row, only_passing=settings.only_passing) for row in out.nodes or ()
+            is_healthy(row, only_passing=settings.options.only_passing) for row in out.nodes or ()
         ):
             return None
         self.is_own = False
@@ -156,7 +156,7 @@ class Lookups:
             datacenter=lookup.datacenter,
             node=lookup.node,
             token=self._token,
-            allow_stale=self._settings.allow_stale,
+            allow_stale=self._settings.options.allow_stale,
         )
         out: c.IndexedNodeServices = await self._fresh(NODE_SERVICES, request)
         return out.node_services.node if out.node_services is not None else None
@@ -173,8 +173,8 @@ class Lookups:
                 datacenter=lookup.datacenter,
                 query_id_or_name=lookup.query,
                 token=self._token,
-                allow_stale=settings.allow_stale,
-                max_age_ns=settings.cache_max_age_ns,
+                allow_stale=settings.options.allow_stale,
+                max_age_ns=int(settings.options.cache_max_age_s * 1e9),
                 source=o.QuerySource(ip=source_ip),
                 agent=o.QuerySource(datacenter=settings.datacenter, node=settings.node_name),
             ),
@@ -187,7 +187,7 @@ class Lookups:
             datacenter=self._settings.datacenter,
             service_name=service,
             token=self._token,
-            allow_stale=self._settings.allow_stale,
+            allow_stale=self._settings.options.allow_stale,
         )
         return await self._call(methods.CATALOG_VIRTUAL_IP, request)
 
@@ -205,14 +205,14 @@ class Lookups:
         return o.DCSpecificRequest(
             datacenter=datacenter or settings.datacenter,
             token=self._token,
-            allow_stale=settings.allow_stale,
+            allow_stale=settings.options.allow_stale,
         )
 
     async def has_datacenter(self, name: str) -> bool:
         """Returns True if a datacenter is known. The name may be in any case. Raises like `node`."""
         if name == self._settings.datacenter.lower():
             return True
-        request = o.DatacentersRequest(allow_stale=self._settings.allow_stale)
+        request = o.DatacentersRequest(allow_stale=self._settings.options.allow_stale)
         known = await self._call(methods.CATALOG_LIST_DATACENTERS, request)
         return name in map(str.lower, known or ())
 
@@ -223,13 +223,13 @@ class Lookups:
             datacenter=settings.datacenter,
             service_address=address,
             token=self._token,
-            allow_stale=settings.allow_stale,
+            allow_stale=settings.options.allow_stale,
         )
         out = await self._call(methods.CATALOG_SERVICE_NODES, request)
         return [row for row in out.service_nodes or () if row.service_address == address]
 
     async def _fresh(self, kind: CacheType[QueryT, ResultT], request: QueryT) -> ResultT:
-        if self._settings.use_cache:
+        if self._settings.options.use_cache:
             if self.now:
                 raise MustWait
             out, _ = await self._agent.cache.get(kind, request)

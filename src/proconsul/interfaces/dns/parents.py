@@ -134,7 +134,7 @@ class Parents:
 
     def _tags(self, rows: list[CheckServiceNode]) -> Iterator[Iterable[str]]:
         for row in rows:
-            is_shown = addresses.is_healthy(row, only_passing=self._settings.only_passing)
+            is_shown = addresses.is_healthy(row, only_passing=self._settings.options.only_passing)
             yield (is_shown and row.service.tags) or ()
 
 

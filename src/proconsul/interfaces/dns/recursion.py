@@ -33,7 +33,7 @@ class Recursion:
 
     def _in_order(self) -> list[Recursor]:
         recursors = list(self._settings.recursors)
-        if self._settings.shuffles_recursors:
+        if self._settings.options.recursor_strategy == "random":
             return self._rng.sample(recursors, len(recursors))
         return recursors
 
@@ -73,7 +73,7 @@ class Recursion:
         self, request: bytes, question: dns.Question, recursor: tuple[str, int], *, tcp: bool
     ) -> bytes | None:
         own_id = self._rng.getrandbits(16).to_bytes(2, "big")
-        timeout = self._settings.recursor_timeout_s
+        timeout = self._settings.options.recursor_timeout_s
         try:
             answer = await self._exchange(own_id + request[2:], recursor, tcp, timeout)
             message = dns.decode(answer, _RECORDS_MAX)

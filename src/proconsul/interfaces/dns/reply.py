@@ -70,7 +70,7 @@ class DnsReply(Struct):
 
 def udp_answers_max(settings: DnsSettings) -> int:
     """Returns the most records of an answer over UDP, for clients without EDNS0."""
-    return min(UDP_ANSWERS_MAX, settings.udp_answer_limit)
+    return min(UDP_ANSWERS_MAX, settings.options.udp_answer_limit)
 
 
 def bytes_max(edns: dns.Edns | None, *, tcp: bool) -> int:
@@ -125,7 +125,7 @@ def trim(
             known.sync(reply)
         _fit(reply, at_most - reserved_bytes(edns, tcp=False), at_most, compress)
     trimmed = dropped or len(reply.answer) < before
-    if trimmed and settings.enable_truncate:
+    if trimmed and settings.options.enable_truncate:
         reply.truncated = True
 
 

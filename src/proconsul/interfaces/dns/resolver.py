@@ -100,7 +100,7 @@ class ZoneResolver:
         self._recursion, self._rng, self._unix_s = recursion, rng, unix_s
         self._reverse_names = ReverseNames(settings)
         self._parents = Parents(settings, time.monotonic)
-        self._preparation = Preparation(only_passing=settings.only_passing)
+        self._preparation = Preparation(only_passing=settings.options.only_passing)
 
     # -- by kind of question
 
@@ -177,7 +177,7 @@ class ZoneResolver:
             out = await request.lookups.service(lookup)
             rows = out.nodes
             if out.failover:
-                strict = self.settings.only_passing
+                strict = self.settings.options.only_passing
                 lookup, rows = await nearest_instances(
                     request.lookups, (lookup, rows), out.failover, only_passing=strict
                 )
@@ -284,7 +284,7 @@ class ZoneResolver:
     def _held(self, request: DnsRequest, found: Prepared, *, compress: bool) -> tuple[int, bool]:
         """Returns how many plain addresses the answer can hold, and True if others are left out."""
         instances = found.instances
-        limit = self.settings.a_record_limit
+        limit = self.settings.options.a_record_limit
         count = len(instances) if limit <= 0 else min(len(instances), limit)
         if request.tcp:
             count = min(count, TCP_RECORDS_MAX)
@@ -316,7 +316,7 @@ class ZoneResolver:
                 continue
             reply.answer.extend(instance.answer)
             count += 1
-            if count == self.settings.a_record_limit:
+            if count == self.settings.options.a_record_limit:
                 return
         if not reply.answer:
             reply.answer = aliased
@@ -387,7 +387,7 @@ class ZoneResolver:
         if (
             request.with_meta
             and node.meta
-            and (settings.node_meta_txt or qtype in {dns.TXT, dns.ANY})
+            and (settings.options.enable_additional_node_meta_txt or qtype in {dns.TXT, dns.ANY})
         ):
             target = reply.answer if qtype in {dns.TXT, dns.ANY} else reply.additional
             target.extend(meta_records(None, node, settings.node_ttl))
@@ -419,7 +419,7 @@ class ZoneResolver:
         rows = [
             row
             for row in out.nodes or ()
-            if addresses.is_healthy(row, only_passing=settings.only_passing)
+            if addresses.is_healthy(row, only_passing=settings.options.only_passing)
         ]
         if not rows:
             log.warning("no servers found")
@@ -464,14 +464,14 @@ class ZoneResolver:
         settings = self.settings
         times = _SOA_TIMES.pack(
             int(self._unix_s()) & 0xFFFFFFFF,
-            settings.soa_refresh & 0xFFFFFFFF,
-            settings.soa_retry & 0xFFFFFFFF,
-            settings.soa_expire & 0xFFFFFFFF,
-            settings.soa_min_ttl & 0xFFFFFFFF,
+            settings.options.soa.refresh & 0xFFFFFFFF,
+            settings.options.soa.retry & 0xFFFFFFFF,
+            settings.options.soa.expire & 0xFFFFFFFF,
+            settings.options.soa.min_ttl & 0xFFFFFFFF,
         )
         domain = settings.domain
         names = ((b"ns", *domain), (b"hostmaster", *domain))
-        return Record(domain, dns.SOA, settings.soa_min_ttl, (*names, times))
+        return Record(domain, dns.SOA, settings.options.soa.min_ttl, (*names, times))
 
     def _fail(self, reply: DnsReply, error: Exception) -> None:
         log.error("rpc error: error=%s", error)

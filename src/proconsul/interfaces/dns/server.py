@@ -78,7 +78,7 @@ class DnsServer:
 
     def handle(self, data: bytes, source_ip: str, tcp: bool) -> DnsOutcome:
         """Returns the answer, None for no answer, or a coroutine that has to run as a task."""
-        if self._settings.allow_stale:
+        if self._settings.options.allow_stale:
             started = self._clock()
             kept = self._cache.get(data, tcp)
             if kept is not None:
@@ -137,7 +137,9 @@ class DnsServer:
         repeats = self._repeats.setdefault(key, _Repeats())
         try:
             async with repeats.semaphore.slot(request.source_ip):
-                if self._settings.allow_stale and (cached := self._cache.get(data, request.tcp)):
+                if self._settings.options.allow_stale and (
+                    cached := self._cache.get(data, request.tcp)
+                ):
                     return cached
                 if not repeats.need_others:
                     return await self._build_answer(data, message, request)
@@ -155,7 +157,7 @@ class DnsServer:
 
     async def _build_answer(self, data: bytes, message: dns.Message, request: DnsRequest) -> bytes:
         started, version = self._clock(), self._cache.version()
-        reply = DnsReply(request.question, not self._settings.disable_compression)
+        reply = DnsReply(request.question, not self._settings.options.disable_compression)
         is_global = await self._resolver_of(request.question.name).answer(request, reply)
         self._record_time("consul.dns.domain_query", started)
         answer = self._encode(message, reply, is_global=is_global)
@@ -169,7 +171,7 @@ class DnsServer:
         self, data: bytes, message: dns.Message, request: DnsRequest
     ) -> bytes | None:
         started = self._clock()
-        reply = DnsReply(request.question, not self._settings.disable_compression)
+        reply = DnsReply(request.question, not self._settings.options.disable_compression)
         found = await self._resolver.pointer(request, reply)
         self._record_time("consul.dns.ptr_query", started)
         if found:

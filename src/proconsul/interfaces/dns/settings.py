@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from proconsul.util import defaults
+from proconsul.settings.dns import Dns
 from proconsul.wire import dns
 
 Recursor = tuple[str, int]
@@ -18,7 +18,7 @@ Exchange = Callable[[bytes, Recursor, bool, float], Awaitable[bytes]]
 
 @dataclass(frozen=True)
 class DnsSettings:
-    """`dns_config` and the other settings of DNS. TTLs are in whole seconds, as in messages."""
+    """`dns_config` as `options`, with parsed domains and resolved recursors. Add no setting here."""
 
     datacenter: str
     node_name: str
@@ -27,26 +27,21 @@ class DnsSettings:
     alt_domain: dns.Name = ()
     """Empty if there is none."""
     recursors: tuple[Recursor, ...] = ()
-    recursor_timeout_s: float = defaults.DNS_RECURSOR_TIMEOUT_S
-    shuffles_recursors: bool = False
-    allow_stale: bool = True
-    max_stale_ns: int = int(defaults.DNS_STALE_MAX_S) * 10**9
-    a_record_limit: int = 0
-    udp_answer_limit: int = defaults.DNS_UDP_ANSWER_LIMIT
-    disable_compression: bool = False
-    enable_truncate: bool = False
-    only_passing: bool = False
-    node_ttl: int = 0
-    service_ttl: Mapping[str, int] = field(default_factory=dict)
-    """TTLs by service name. A name that ends with `*` is a prefix."""
-    node_meta_txt: bool = True
-    use_cache: bool = False
-    cache_max_age_ns: int = 0
-    soa_refresh: int = defaults.DNS_SOA_REFRESH_S
-    soa_retry: int = defaults.DNS_SOA_RETRY_S
-    soa_expire: int = defaults.DNS_SOA_EXPIRE_S
-    soa_min_ttl: int = 0
+    options: Dns = field(default_factory=Dns)
     translate_wan_addrs: bool = False
+
+    @cached_property
+    def node_ttl(self) -> int:
+        """In whole seconds, as in messages."""
+        return int(self.options.node_ttl_s)
+
+    @cached_property
+    def max_stale_ns(self) -> int:
+        return int(self.options.max_stale_s * 1e9)
+
+    @cached_property
+    def service_ttl(self) -> dict[str, int]:
+        return {name: int(ttl_s) for name, ttl_s in self.options.service_ttl_s.items()}
 
     @cached_property
     def domain_text(self) -> str:

@@ -116,5 +116,5 @@ def srv_pool(
         len(tail),
         nominal,
         plain_max,
-        settings.enable_truncate,
+        settings.options.enable_truncate,
     )

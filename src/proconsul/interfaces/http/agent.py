@@ -83,7 +83,7 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
         raise MissingPermissionError("agent:read", api.config.node_name)
     if not _wants_prometheus(req):
         return _summary(api, req)
-    if api.config.prometheus_retention_s <= 0:
+    if api.config.telemetry.prometheus_retention_time_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
         return text_response(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
@@ -158,7 +158,7 @@ async def host(api: HttpApi, req: ApiRequest) -> Response:
 async def join(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/join/:address"""
     wan = bool(req.first("wan"))
-    if wan and api.config.wan_join_disabled:
+    if wan and api.config.federates_through_gateways:
         raise HttpError(
             500, "WAN join is disabled when wan federation via mesh gateways is enabled"
         )

@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.acl.authorizer import (
     UNPRIVILEGED_BYTES_MAX,
     UNPRIVILEGED_VALUES_MAX,
@@ -30,7 +31,6 @@ from proconsul.interfaces.http.errors import HttpError, method_not_allowed, tran
 from proconsul.interfaces.http.json_body import count_rows, encode_json, is_lazy
 from proconsul.interfaces.http.options import (
     consistency_of,
-    default_token,
     refuse_other_places,
     token_of,
 )
@@ -49,7 +49,6 @@ from proconsul.interfaces.http.responses import (
     text_response,
 )
 from proconsul.interfaces.http.revalidation import exchange_for
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.reads.agent_cache.types import CacheType
@@ -130,9 +129,10 @@ class _PendingResponse(Response):
 class HttpApi:
     """Consul's HTTP API in front of an agent."""
 
-    def __init__(self, agent: Agent, config: HttpApiConfig, routes: Mapping[str, Route]) -> None:
+    def __init__(self, agent: Agent, config: RuntimeConfig, routes: Mapping[str, Route]) -> None:
         self.agent = agent
         self.config = config
+        self._write_networks = [ipaddress.ip_network(n) for n in config.http.allow_write_http_from]
         self.profiler = Profiler()
         self.on_definition: Callable[[object], None] = lambda _definition: None
         """Gets each service and check that a request is about to register with this agent."""
@@ -145,11 +145,11 @@ class HttpApi:
         self._routes, self._patterns = routes, Patterns(routes)
         self._head = self._configured_head = b"".join(
             f"{name}: {value}\r\n".encode("latin-1")
-            for name, value in config.response_headers.items()
+            for name, value in config.http.response_headers.items()
         )
         if config.translate_wan_addrs:
             self._head += b"X-Consul-Translate-Addresses: true\r\n"
-        policy = b"allow" if config.default_policy_allows else b"deny"
+        policy = b"allow" if config.acl.default_policy != "deny" else b"deny"
         self._head += b"X-Consul-Default-Acl-Policy: %b\r\n" % policy
         self._route_head = self._head + VARY_HEAD
 
@@ -187,7 +187,7 @@ class HttpApi:
             return self._admit_spooled(request)
         refusal = None
         if target.startswith(b"/v1/kv/"):
-            limit = self.config.kv_value_bytes_max
+            limit = self.config.limits.kv_max_value_size
             if request.content_length > limit:
                 refusal = too_large(request.content_length, limit, KV_HINT)
         elif not target.startswith(_TRANSACTION):
@@ -314,7 +314,7 @@ class HttpApi:
 
     def may_use_cache(self, request: Any) -> bool:
         """Returns True if the request has `?cached` and the configuration allows it."""
-        return bool(request.use_cache) and self.config.use_cache
+        return bool(request.use_cache) and self.config.http.use_cache
 
     async def cached(
         self,
@@ -369,7 +369,7 @@ class HttpApi:
         raw, query = split_target(request.target)
         path = decode_path(raw)
         if not path.isprintable() and not (
-            self.config.unprintable_paths_allowed or _removes(request.method, path)
+            self.config.disable_http_unprintable_char_filter or _removes(request.method, path)
         ):
             is_utf8 = path.encode(errors="ignore").decode() == path
             raise HttpError(400, "" if is_utf8 else "The path is not valid UTF-8")
@@ -379,8 +379,8 @@ class HttpApi:
         """Answers a path without a route: the index page, a redirect as by Go's ServeMux, or 404."""
         if (canonical := self._patterns.canonical(path)) != path:
             return redirect(canonical, query, request)
-        if path == "/" and self.config.console_path:
-            return redirect(self.config.console_path, b"", request)
+        if path == "/" and self.config.ui.enabled:
+            return redirect(self.config.ui.content_path, b"", request)
         if path == "/":
             return text_response(200, _NO_CONSOLE)
         return text_response(
@@ -392,8 +392,8 @@ class HttpApi:
         if (refusal := self._check(route, path, request)) is not None:
             return refusal
         req = ApiRequest(request, path, path[len(route.pattern) :], params)
-        acls = self.config.acls_enabled
-        token = req.token() or default_token(self.config) if acls else ""
+        acls = self.config.acl.enabled
+        token = req.token() or self.config.default_token() if acls else ""
         refuse_other_places(req, route.pattern)
         if token and not self.agent.access.has_been_valid(token):
             token = ""  # otherwise every invented token would count as another client
@@ -421,7 +421,7 @@ class HttpApi:
     def _check(self, route: Route, path: str, request: Request) -> Response | None:
         """Applies the rules that do not need the body, and answers OPTIONS. Raises `HttpError`."""
         config = self.config
-        if config.block_endpoints and path.startswith(config.block_endpoints):
+        if config.http.block_endpoints and path.startswith(config.http.block_endpoints):
             raise HttpError(403, "Endpoint is blocked by agent configuration")
         method = request.method
         if method not in route.methods:
@@ -430,8 +430,8 @@ class HttpApi:
                 return Response(200, b"", b"Allow: " + allow + b"\r\n")
             raise method_not_allowed(method, route.methods)
         if method not in _READS or path.startswith(READS_WITH_EFFECTS):
-            refuse_cross_origin(request, config.response_headers)
-        if config.allow_write_from and method not in _READS:
+            refuse_cross_origin(request, config.http.response_headers)
+        if config.http.allow_write_http_from and method not in _READS:
             self._check_write_access(request)
         return None
 
@@ -440,7 +440,7 @@ class HttpApi:
             address = ipaddress.ip_address(request.peer[0])
         except ValueError:
             raise HttpError(500, "unable to parse remote addr") from None
-        if not any(address in network for network in self.config.allow_write_from):
+        if not any(address in network for network in self._write_networks):
             raise HttpError(403, "Access is restricted")
 
     # -- the end of every response

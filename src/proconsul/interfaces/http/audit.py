@@ -19,7 +19,6 @@ from proconsul.audit.log import RECOVERY, AuditEvent, Principal
 from proconsul.audit.objects import listed_fields
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS
-from proconsul.interfaces.http.options import default_token
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
@@ -88,7 +87,7 @@ class HttpAudit:
         return event
 
     def _identify(self, req: ApiRequest) -> Principal | None:
-        secret = req.token() or default_token(self._api.config)
+        secret = req.token() or self._api.config.default_token()
         if self._api.agent.tokens.is_agent_master(secret):
             return Principal(secret, RECOVERY)
         return self._log.identify(secret)

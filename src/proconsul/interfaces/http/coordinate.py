@@ -32,7 +32,7 @@ _PUBLIC_FIELDS = (
 
 
 def _require_coordinates(api: HttpApi) -> None:
-    if api.config.coordinates_disabled:
+    if api.config.disable_coordinates:
         raise HttpError(401, "Coordinate support disabled")
 
 

@@ -182,7 +182,7 @@ async def _find(
     """
     options = query_options(req, api.config)
     if req.request.method != "GET":
-        primary = api.config.primary_datacenter() or api.config.datacenter
+        primary = api.config.identity.primary_datacenter or api.config.datacenter
         options |= {"datacenter": primary, "require_consistent": True, "allow_stale": False}
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
     request = m.IntentionQueryRequest(match=query, **options)

@@ -165,7 +165,7 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
 
 def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
     _require_key(req)
-    if api.config.validates_keys and _is_misleading(req.rest):
+    if not api.config.disable_kv_key_validation and _is_misleading(req.rest):
         raise bad_request(
             'invalid key name: it has ".." as a segment, or begins or ends with a space. '
             "Use another name, or set disable_kv_key_validation"
@@ -179,7 +179,7 @@ def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
         for name, locking in (("acquire", KV_LOCK), ("release", KV_UNLOCK)):
             if req.has(name):
                 op, session = locking, req.first(name)
-    limit, value = api.config.kv_value_bytes_max, req.request.body
+    limit, value = api.config.limits.kv_max_value_size, req.request.body
     if len(value) > limit:
         return too_large(len(value), limit, KV_HINT)
     entry = DirEntry.of(req.rest, value, flags=flags, modify_index=expected_index, session=session)

@@ -10,7 +10,6 @@ import asyncio
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from proconsul.config.model import UiMetrics
 from proconsul.config.ui_metrics import is_plain_path
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
@@ -20,6 +19,7 @@ from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
 from proconsul.net.http.fetch import fetch
 from proconsul.net.http.message import STATUS_LINES
+from proconsul.settings.http import UiMetrics
 from proconsul.util.gourl import parse_url
 
 if TYPE_CHECKING:
@@ -36,8 +36,8 @@ _INERT_HEAD = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
 
 async def metrics_proxy(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/metrics-proxy/:path"""
-    settings = api.config.ui_metrics()
-    if not api.config.console_path:
+    settings = api.config.ui_metrics
+    if not api.config.ui.enabled:
         raise HttpError(404, "UI is not enabled: set ui_config.enabled")
     if not settings.base_url:
         raise HttpError(404, f"Metrics proxy is not enabled: set {_SETTING}.base_url")

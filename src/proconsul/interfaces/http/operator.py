@@ -13,7 +13,6 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_as
 from proconsul.domain.operator.autopilot import ServerHealth
 from proconsul.domain.operator.types import (
-    DEFAULT_AUTOPILOT,
     AutopilotConfig,
     AutopilotSetConfigRequest,
     RaftConfigurationResponse,
@@ -32,6 +31,7 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import nothing
+from proconsul.settings.raft import DEFAULT_AUTOPILOT
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import format_time
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.agent.access import TOKEN_CHARS_MAX
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.options import QuerySource
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_uint64
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.util import unsupported
 from proconsul.util.goquote import go_quote
 
@@ -18,22 +18,16 @@ _SHOWN_CHARS_MAX = 128
 """How much of an invalid value an error quotes."""
 
 
-def token_of(req: ApiRequest, config: HttpApiConfig) -> str:
+def token_of(req: ApiRequest, config: RuntimeConfig) -> str:
     """Returns the request's token, or the agent's default. Raises `AclNotFoundError`."""
     if token := req.token():
         if len(token) > TOKEN_CHARS_MAX:
             raise AclNotFoundError
         return token
-    return default_token(config)
+    return config.default_token()
 
 
-def default_token(config: HttpApiConfig) -> str:
-    """Returns the agent's token for requests without one."""
-    default = config.default_token
-    return str(default()) if callable(default) else str(default)
-
-
-def query_options(req: ApiRequest, config: HttpApiConfig) -> dict[str, Any]:
+def query_options(req: ApiRequest, config: RuntimeConfig) -> dict[str, Any]:
     """Returns the keyword arguments for a `QueryOptions` with a datacenter. Raises `HttpError`."""
     params = req.params
     options: dict[str, Any] = {"datacenter": config.datacenter}
@@ -41,7 +35,7 @@ def query_options(req: ApiRequest, config: HttpApiConfig) -> dict[str, Any]:
         options["token"] = token
     cache_control = req.request.header(b"cache-control")
     if not params:
-        if config.discovery_max_stale_ns > 0:
+        if config.discovery_max_stale_s > 0:
             _default_consistency(req, config, options)
         if cache_control:
             _cache_control(cache_control, options)
@@ -72,7 +66,7 @@ def wait_options(req: ApiRequest) -> tuple[int, int]:
     return wait_ns, index
 
 
-def _consistency(req: ApiRequest, config: HttpApiConfig, options: dict[str, Any]) -> None:
+def _consistency(req: ApiRequest, config: RuntimeConfig, options: dict[str, Any]) -> None:
     explicit = False
     if req.has("stale"):
         options["allow_stale"] = explicit = True
@@ -98,9 +92,9 @@ def _consistency(req: ApiRequest, config: HttpApiConfig, options: dict[str, Any]
                 )
 
 
-def _default_consistency(req: ApiRequest, config: HttpApiConfig, options: dict[str, Any]) -> None:
-    if config.discovery_max_stale_ns > 0 and req.path.startswith(("/v1/catalog", "/v1/health")):
-        options["max_stale_duration_ns"] = config.discovery_max_stale_ns
+def _default_consistency(req: ApiRequest, config: RuntimeConfig, options: dict[str, Any]) -> None:
+    if config.discovery_max_stale_s > 0 and req.path.startswith(("/v1/catalog", "/v1/health")):
+        options["max_stale_duration_ns"] = int(config.discovery_max_stale_s * 1e9)
         options["allow_stale"] = True
 
 
@@ -125,7 +119,7 @@ def _seconds_ns(text: str) -> int:
     return int(text) * SECOND_NS
 
 
-def query_source(req: ApiRequest, config: HttpApiConfig) -> QuerySource:
+def query_source(req: ApiRequest, config: RuntimeConfig) -> QuerySource:
     """Returns the node, from `?near`, by whose distance results are sorted. `_agent` is this node."""
     near = req.first("near")
     return QuerySource(

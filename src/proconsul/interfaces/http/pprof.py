@@ -12,7 +12,7 @@ from proconsul.net.http import Response
 
 async def pprof(api: HttpApi, req: ApiRequest) -> Response:
     """GET /debug/pprof/:what needs `enable_debug` or ACLs, and the permission `operator:read`."""
-    if not api.config.enable_debug and not api.config.acls_enabled:
+    if not api.config.enable_debug and not api.config.acl.enabled:
         return text_response(401, AclDisabledError.MESSAGE)
     if not (await api.agent.access.authorizer(api.token(req))).operator_read():
         raise HttpError(403)

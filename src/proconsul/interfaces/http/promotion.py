@@ -34,7 +34,7 @@ async def promote(api: HttpApi, req: ApiRequest) -> Response:
         plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
     except UnknownMethodError:
         refusal = f"a server runs HashiCorp Consul or an older proconsul: {MANUAL_PROCEDURE}"
-        plan = PromotionPlan(api.config.primary_datacenter(), target, refusals=(refusal,))
+        plan = PromotionPlan(api.config.identity.primary_datacenter, target, refusals=(refusal,))
     if plan.refusals and not dry_run:
         raise HttpError(409, "\n".join(plan.refusals))
     return api.json(req, to_builtins(plan))

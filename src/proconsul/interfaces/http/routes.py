@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.agent.agent import Agent
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.interfaces.http import (
     agent,
     agent_ca,
@@ -39,7 +40,6 @@ from proconsul.interfaces.http.api import Handler, HttpApi, Route
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
 from proconsul.interfaces.http.metrics_proxy import metrics_proxy
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Response
 from proconsul.rpc.table import Cost
 from proconsul.runtime.workers import load
@@ -242,6 +242,6 @@ def _of_inventory(name: str, module_name: str = "inventory") -> Handler:
     return handler
 
 
-def build_api(agent: Agent, config: HttpApiConfig, *more: Route) -> HttpApi:
+def build_api(agent: Agent, config: RuntimeConfig, *more: Route) -> HttpApi:
     """Returns the API of an agent, for `HttpServer`. `more` are routes that the configuration adds."""
     return HttpApi(agent, config, routes() | {route.pattern: route for route in more})

@@ -109,7 +109,7 @@ async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None
 
     Raises `HttpError`.
     """
-    limit = max(api.config.txn_bytes_max, api.config.kv_value_bytes_max)
+    limit = api.config.limits.value_bytes_max
     body = req.request.body
     if len(body) > limit:
         raise HttpError(
@@ -167,7 +167,7 @@ def _kv(api: HttpApi, given: KVTxnOp) -> TxnKVOp:
         value = None if given.value is None else gobase64.decode(given.value)
     except ValueError as error:
         raise GoDecodeError(str(error)) from None
-    limit = api.config.kv_value_bytes_max
+    limit = api.config.limits.kv_max_value_size
     if value is not None and len(value) > limit:
         raise HttpError(
             413, f"Value for key {go_quote(given.key)} is too large ({len(value)} > {limit} bytes)"

@@ -29,10 +29,11 @@ from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.rpc.blocking import BlockingLimits, wait_s
+from proconsul.rpc.blocking import wait_s
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import load
+from proconsul.settings.limits import BlockingLimits
 from proconsul.util.steps import Steps
 
 EXTERNAL_SOURCE = "external-source"
@@ -74,7 +75,7 @@ async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/services, which Consul lacks (docs/reference/all-datacenters.md)."""
     wait_ns, seen = wait_options(req)
     waiting_s = wait_s(wait_ns, BlockingLimits(), random.SystemRandom())
-    token = api.token(req) if api.config.acls_enabled else ""
+    token = api.token(req) if api.config.acl.enabled else ""
     authorizer = await api.agent.access.authorizer(token)
     await load("proconsul.diagnostics.inventory.service_list")
     listing = await api.service_lists.get(token, authorizer, seen, waiting_s)
@@ -120,7 +121,7 @@ def _addresses(api: HttpApi, behind: GatewayService, datacenter: str) -> list[st
         return []
     hosts = behind.hosts or [
         f"{behind.service.name}.ingress.{datacenter}.{domain}".rstrip(".")
-        for domain in api.config.dns_domains
+        for domain in filter(None, (api.config.dns.domain, api.config.dns.alt_domain))
     ]
     return [f"{host}:{behind.port}" for host in hosts]
 

@@ -12,7 +12,8 @@ from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
-from proconsul.rpc.blocking import BlockingLimits, wait_s
+from proconsul.rpc.blocking import wait_s
+from proconsul.settings.limits import BlockingLimits
 from proconsul.util.unsupported import NAMESPACES, PARTITIONS, PEERING, RESOURCE_API, enterprise
 
 _AREAS = enterprise("Network areas")

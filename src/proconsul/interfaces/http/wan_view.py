@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
+from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.catalog.tagged_addresses import (
     choose_address,
     choose_service_address,
@@ -17,12 +18,11 @@ from proconsul.domain.catalog.tagged_addresses import (
 )
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService, ServiceNode
 from proconsul.domain.codec.json_view import View, json_view
-from proconsul.interfaces.http.settings import HttpApiConfig
 
 _Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode
 
 
-def view_for(config: HttpApiConfig, datacenter: str) -> Callable[..., View]:
+def view_for(config: RuntimeConfig, datacenter: str) -> Callable[..., View]:
     """Returns `json_view`, or its translating variant, for the nodes and services of a datacenter."""
     is_remote = datacenter not in ("", config.datacenter)
     return _wan_view if config.translate_wan_addrs and is_remote else json_view

@@ -120,9 +120,9 @@ class CertificateAuthority:
 
     def first_config(self, cluster_id: str) -> ca.CAConfiguration:
         """Returns the settings of a new CA."""
-        given = {k: v for k, v in self.context.config.ca_config.items() if k != "ClusterID"}
+        given = {k: v for k, v in self.context.config.connect.ca_config.items() if k != "ClusterID"}
         config = {**ca_config.DEFAULTS, **given}
-        provider = self.context.config.ca_provider or PROVIDER
+        provider = self.context.config.connect.ca_provider or PROVIDER
         return ca.CAConfiguration(cluster_id=cluster_id, provider=provider, config=config)
 
     # -- initialisation --------------------------------------------------------------------
@@ -135,7 +135,9 @@ class CertificateAuthority:
         async with self.changing:
             config = self.config
             if config is None or not config.cluster_id:
-                cluster_id = str(self.context.config.ca_config.get("ClusterID") or uuid.uuid4())
+                cluster_id = str(
+                    self.context.config.connect.ca_config.get("ClusterID") or uuid.uuid4()
+                )
                 config = self.first_config(cluster_id)
                 await self.set_config(config)
             elif "IntermediateCertTTL" not in (config.config or {}):

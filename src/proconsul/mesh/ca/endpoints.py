@@ -47,7 +47,7 @@ class ConnectCa:
         self._context, self._authority, self._signer = context, authority, signer
 
     def _enabled(self) -> None:
-        if not self._context.config.connect_enabled:
+        if not self._context.config.connect.enabled:
             raise ConnectDisabledError
 
     async def roots(self, request: o.DCSpecificRequest, _call: Call) -> ca.IndexedCARoots:
@@ -140,11 +140,11 @@ class AutoEncryptEndpoints:
 
     async def sign(self, request: ca.CASignRequest, _call: Call) -> ca.SignedResponse:
         context, config = self._context, self._context.config
-        if not context.config.connect_enabled:
+        if not context.config.connect.enabled:
             raise ConnectDisabledError
         node = ""
-        if not config.auto_encrypt:
-            if not config.auto_config:
+        if not config.auto_encrypt.allow_tls:
+            if not config.auto_config.rules:
                 raise RequestError(AUTO_ENCRYPT_OFF)
             token = context.store.acl.token_by_secret(request.token).value
             if not (node := introduced_node(token)):
@@ -167,7 +167,7 @@ class AutoEncryptEndpoints:
             issued_cert=issued,
             connect_ca_roots=roots,
             manual_ca_roots=list(self._tls.agent_cas) or None if self._tls is not None else None,
-            verify_server_hostname=config.tls.verify_server_hostname,
+            verify_server_hostname=config.rpc_tls.verify_server_hostname,
         )
 
 
@@ -183,7 +183,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         Endpoint(methods.CONNECT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, ca.sign_intermediate),
         Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncryptEndpoints(context, tls).sign),
     ]
-    if not context.config.connect_enabled:
+    if not context.config.connect.enabled:
         return Subsystem(endpoints)
     secondary, hand_over = SecondaryCa(authority), partial(hand_over_forever, authority)
 
@@ -192,7 +192,9 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
             await _initialize(authority)
 
     loops: dict[str, Work] = {}
-    if (context.config.auto_encrypt or context.config.auto_config) and tls is not None:
+    if (
+        context.config.auto_encrypt.allow_tls or context.config.auto_config.rules
+    ) and tls is not None:
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
     return Subsystem(
         endpoints,

@@ -73,7 +73,7 @@ class VaultKeys:
 
     def client(self, access: VaultAccess) -> VaultClient:
         """Returns the client for these settings. Recently used ones keep their logins."""
-        own_files = auth_params(self._context.config.ca_config).values()
+        own_files = auth_params(self._context.config.connect.ca_config).values()
         known = self._clients.pop(access, None)
         self._clients[access] = known or VaultClient(access, own_files)
         if len(self._clients) > CLIENTS_MAX:

@@ -100,6 +100,6 @@ class DiscoveryChain:
 
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
         """Refuses requests if Connect is disabled, before they are forwarded."""
-        if not self._context.config.connect_enabled:
+        if not self._context.config.connect.enabled:
             raise ConnectDisabledError
         return request

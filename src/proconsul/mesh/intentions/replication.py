@@ -69,14 +69,14 @@ RATE_LIMITS = RateLimits(rounds_per_s=30.0, applies_per_s=30.0)
 def write_datacenter(context: ServerContext) -> str:
     """Returns the primary if this datacenter copies its intentions; "" if they are written here."""
     identity = context.config.identity
-    if context.config.connect_enabled and not identity.is_primary:
+    if context.config.connect.enabled and not identity.is_primary:
         return identity.primary_datacenter
     return ""
 
 
 def replicator(context: ServerContext) -> Replicator | None:
     """Returns the loop for the leader of a secondary datacenter; None if intentions are not copied."""
-    if not context.config.connect_enabled:
+    if not context.config.connect.enabled:
         return None
     replica = IntentionReplica(context)
     return Replicator(

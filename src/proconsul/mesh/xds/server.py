@@ -20,7 +20,7 @@ from proconsul.domain.errors import OverloadedError
 from proconsul.mesh.xds.stream import ResourceWatch, SharedStreamState, XdsStream
 from proconsul.mesh.xds.stream_slots import StreamSlots
 from proconsul.mesh.xds.tls_relay import HANDSHAKE_S, TlsRelay
-from proconsul.util import defaults
+from proconsul.settings.limits import Performance
 from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
 from proconsul.util.unsupported import DATAPLANE, PEERING, RESOURCE_API
@@ -48,8 +48,8 @@ class XdsConfig:
     acls: bool = False
     """True if ACLs are enabled."""
     request_bytes_max: int = 4 * 1024 * 1024
-    keepalive_interval_s: float = defaults.GRPC_KEEPALIVE_INTERVAL_S
-    keepalive_timeout_s: float = defaults.GRPC_KEEPALIVE_TIMEOUT_S
+    keepalive_interval_s: float = Performance().grpc_keepalive_interval_s
+    keepalive_timeout_s: float = Performance().grpc_keepalive_timeout_s
     stop_grace_s: float = 0.2
     """How long `stop` waits for streams to finish. Envoy keeps its configuration and reconnects."""
 

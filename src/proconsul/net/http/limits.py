@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from proconsul.util import defaults
+from proconsul.settings.http import Http
+from proconsul.settings.limits import Limits
 
 RESPONSE_BYTES_MAX = 1 << 20
 """How much of another server's response is read by default, head and body together."""
@@ -13,7 +14,7 @@ RESPONSE_BYTES_MAX = 1 << 20
 class HttpLimits(Struct, frozen=True):
     """Limits for what a client may send, keep in memory, and delay."""
 
-    header_bytes_max: int = defaults.HTTP_HEADER_BYTES_MAX
+    header_bytes_max: int = Http().max_header_bytes
     headers_max: int = 200
     body_bytes_max: int = 8 << 20
     spooled_bytes_max: int = 64 << 30
@@ -27,18 +28,18 @@ class HttpLimits(Struct, frozen=True):
     unsent_bytes_max: int = 256 << 20
     """Responses that clients have not received yet, on all connections together."""
     connections_max: int = 16_384
-    connections_per_client_max: int = defaults.HTTP_CONNS_PER_CLIENT_MAX
+    connections_per_client_max: int = Limits().http_max_conns_per_client
     """0 or less means no limit."""
     streams_max: int = 250
     """Concurrent requests on one HTTP/2 connection, as in Go."""
     streams_bytes_max: int = 512 << 20
     """The requests of all HTTP/2 connections together, without their bodies. One client may use half."""
-    header_timeout_s: float = defaults.HTTP_HEADER_TIMEOUT_S
+    header_timeout_s: float = Http().read_header_timeout_s
     """From the first byte of a request to the end of its headers."""
-    body_timeout_s: float = defaults.HTTP_TRANSFER_TIMEOUT_S
+    body_timeout_s: float = Http().read_timeout_s
     """For a body, or for the next 256 KiB of a body in a temporary file."""
-    idle_timeout_s: float = defaults.HTTP_IDLE_TIMEOUT_S
-    write_timeout_s: float = defaults.HTTP_TRANSFER_TIMEOUT_S
+    idle_timeout_s: float = Http().idle_timeout_s
+    write_timeout_s: float = Http().write_timeout_s
     """How long a client may take to receive the next 64 KiB of a response beyond the socket's buffer."""
     linger_s: float = 0.5
     """How long a client may continue to send a refused body, so that it can read the reason."""

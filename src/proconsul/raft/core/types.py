@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
-from proconsul.util import defaults
+from proconsul.settings.raft import RaftSection
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -65,11 +65,11 @@ class ChangePending(ConfigurationError):
 class Config(Struct, frozen=True):
     """Timeouts and sizes. The defaults are Consul's with `raft_multiplier` 1."""
 
-    heartbeat_timeout_s: float = defaults.RAFT_HEARTBEAT_S
+    heartbeat_timeout_s: float = RaftSection().heartbeat_timeout_s
     """A follower that hears nothing for this long (up to twice) becomes a candidate."""
-    election_timeout_s: float = defaults.RAFT_ELECTION_S
+    election_timeout_s: float = RaftSection().election_timeout_s
     """A candidate that does not win within this time (up to twice) starts again."""
-    leader_lease_s: float = defaults.RAFT_LEADER_LEASE_S
+    leader_lease_s: float = RaftSection().leader_lease_timeout_s
     """A leader that does not reach a quorum for this long stops leading."""
     commit_timeout_s: float = 0.01
     """Without further writes, a follower learns of a commit after this time, or a multiple of it after a
@@ -79,11 +79,11 @@ class Config(Struct, frozen=True):
     """The limit for one AppendEntries, which always contains at least one entry."""
     inflight_max: int = 64
     """How many AppendEntries to one follower may await their responses."""
-    snapshot_threshold: int = defaults.RAFT_SNAPSHOT_THRESHOLD
+    snapshot_threshold: int = RaftSection().snapshot_threshold
     """A snapshot is taken after this many new entries."""
-    snapshot_interval_s: float = defaults.RAFT_SNAPSHOT_INTERVAL_S
+    snapshot_interval_s: float = RaftSection().snapshot_interval_s
     """How often that number is checked (up to twice as long)."""
-    trailing_logs: int = defaults.RAFT_TRAILING_LOGS
+    trailing_logs: int = RaftSection().trailing_logs
     """Entries that are kept after a snapshot, so that slow followers do not need it."""
     pre_vote: bool = True
     """Ask the voters before an election. Otherwise, a server that returns may depose the leader."""
@@ -93,13 +93,6 @@ class Config(Struct, frozen=True):
             raise ConfigurationError(
                 "raft timings must be 5 ms <= leader lease <= heartbeat timeout <= election timeout"
             )
-
-    @staticmethod
-    def scaled(raft_multiplier: int = 5) -> Config:
-        """Returns Consul's defaults for a `raft_multiplier` of 1 to 10."""
-        if not 1 <= raft_multiplier <= 10:
-            raise ConfigurationError("performance.raft_multiplier must be between 1 and 10")
-        return Config(1.0 * raft_multiplier, 1.0 * raft_multiplier, 0.5 * raft_multiplier)
 
 
 class Role(Enum):

@@ -38,6 +38,7 @@ from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.clock import Rng
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -59,13 +60,6 @@ class CacheMeta(Struct, frozen=True):
     hit: bool = False
     age_s: float = 0.0
     index: int = 0
-
-
-class CacheOptions(Struct, frozen=True):
-    """`cache.entry_fetch_rate` (fetches per second, None is unlimited) and `entry_fetch_max_burst`."""
-
-    fetch_rate: float | None = None
-    fetch_burst: int = 2
 
 
 class StaleOrDeadError(DomainError):
@@ -218,8 +212,8 @@ class Cache:
     # -- fetching
 
     def _limiter(self) -> RateLimiter | None:
-        rate = self._options.fetch_rate
-        return None if rate is None else RateLimiter(rate, self._options.fetch_burst)
+        rate = self._options.entry_fetch_rate
+        return None if rate is None else RateLimiter(rate, self._options.entry_fetch_max_burst)
 
     def _fetch(
         self, key: Hashable, kind: CacheType, request: Any, authorizer: Authorizer | None

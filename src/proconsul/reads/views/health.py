@@ -21,12 +21,13 @@ from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.reads.views.channel import SendToServer, ViewChannel
 from proconsul.reads.views.view import View, ViewKey, ViewVersion
 from proconsul.rpc import methods
-from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, wait_s
+from proconsul.rpc.blocking import AHEAD_S, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import BlockingLimits
 from proconsul.state.catalog.results import has_meta, has_tags
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.domain import errors
 from proconsul.rpc import methods
-from proconsul.rpc.blocking import JITTER_FRACTION, BlockingLimits
+from proconsul.rpc.blocking import JITTER_FRACTION
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.routing.leaderless import is_cut_off, servers_to_skip
 from proconsul.rpc.routing.outages import SLOW_S, Outages
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Method
 from proconsul.runtime.clients import BusyError, client
-from proconsul.util import defaults
+from proconsul.settings.limits import BlockingLimits
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
 from proconsul.util.throttle import LogDeduplicator
@@ -40,8 +40,10 @@ def deadline_of(request: Any, now: float, limits: BlockingLimits, timeout_s: flo
     """Returns when a forwarded call that begins at `now` must have its response, on the same clock."""
     if getattr(request, "min_query_index", 0):
         # The server that answers probably has either our limits or the default ones.
-        wait_s = request.max_query_time_ns / 1e9 or max(limits.default_s, defaults.QUERY_S)
-        longest_s = max(limits.max_s, limits.default_s, defaults.QUERY_MAX_S)
+        wait_s = request.max_query_time_ns / 1e9 or max(
+            limits.default_s, BlockingLimits().default_s
+        )
+        longest_s = max(limits.max_s, limits.default_s, BlockingLimits().max_s)
         return now + min(wait_s, longest_s) * (1 + 1 / JITTER_FRACTION) + (timeout_s or CALL_S)
     return now + (timeout_s or CALL_S)
 

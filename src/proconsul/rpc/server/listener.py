@@ -37,6 +37,7 @@ from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import Limits
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -69,13 +70,13 @@ class ListenerConfig(Struct, frozen=True):
 
     datacenter: str
     domain: str = defaults.DOMAIN
-    handshake_timeout_s: float = defaults.HANDSHAKE_S
-    max_conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
+    handshake_timeout_s: float = Limits().rpc_handshake_timeout_s
+    max_conns_per_client: int = Limits().rpc_max_conns_per_client
     insecure_tls: bool = False
     """Serve type byte 7: TLS without a client certificate, for AutoEncrypt and AutoConfig."""
     servers_have_names: bool = False
     """True if all servers' certificates contain server names, as a federation through gateways requires."""
-    value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX
+    value_bytes_max: int = Limits().value_bytes_max
     """The larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
 
 

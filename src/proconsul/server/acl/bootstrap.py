@@ -33,7 +33,7 @@ class AclBootstrap:
 
     def __init__(self, system: AclSystem) -> None:
         self._system = system
-        directory = system.context.config.data_dir
+        directory = system.context.config.state_dir
         self._reset_file = None if directory is None else directory / RESET_FILE
 
     async def bootstrap(self, request: r.ACLBootstrapRequest, _call: Call) -> t.ACLToken:

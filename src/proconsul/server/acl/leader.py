@@ -71,7 +71,7 @@ def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
     elif system.replication is not None:
         for noun, loop in system.replication.loops.items():
             loops[f"acl-{noun}-replication"] = partial(_replicate, noun, loop)
-    if is_primary or system.settings.token_replication:
+    if is_primary or system.settings.enable_token_replication:
         loops["acl-reaping"] = lambda: _reap_forever(system)
     return loops
 
@@ -112,7 +112,7 @@ async def _ensure_policy(system: AclSystem) -> None:
 
 
 async def _ensure_master(system: AclSystem) -> None:
-    secret = system.settings.master_token
+    secret = system.settings.tokens.master
     if not secret:
         return
     if system.settings.initial_tokens and not system.rows.can_bootstrap()[0]:

@@ -50,7 +50,7 @@ async def store_if_linked(system: AclSystem, links: Iterable[t.ACLLink] | None) 
     )
     try:
         await system.ask_primary(methods.ACL_POLICY_SET, request)
-        async with asyncio.timeout(wait_s := system.context.config.rpc_hold_s):
+        async with asyncio.timeout(wait_s := system.context.config.performance.rpc_hold_timeout_s):
             while (copy := system.rows.by_id(POLICIES, READ_ONLY.id)).value is None:
                 await next_change((copy.watch,), wait_s)
     except (ProconsulError, TimeoutError) as error:

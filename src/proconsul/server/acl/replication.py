@@ -159,7 +159,7 @@ class AclReplication:
         limits: RateLimits = RATE_LIMITS,
     ) -> None:
         self._identity = context.config.identity
-        self._with_tokens = context.config.acl.token_replication
+        self._with_tokens = context.config.acl.enable_token_replication
         kinds: list[ReplicatedKind] = [ReplicatedPolicies(context), ReplicatedRoles(context)]
         if self._with_tokens:
             kinds.append(ReplicatedTokens(context))

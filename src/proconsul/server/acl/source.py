@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
-from proconsul.acl.settings import AclSettings
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.system_metadata import SERVER_TOKEN
+from proconsul.settings.acl import AclSettings
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
@@ -33,7 +33,7 @@ class StoreSource:
         self, store: Store, settings: AclSettings, unix_ns: Callable[[], int], *, is_primary: bool
     ) -> None:
         self._store, self._is_primary, self._unix_ns = store, is_primary, unix_ns
-        self._has_tokens = is_primary or settings.token_replication
+        self._has_tokens = is_primary or settings.enable_token_replication
 
     def token(self, secret: str) -> tuple[bool, ACLToken | None]:
         expected = self._store.metadata.row(SERVER_TOKEN).value

@@ -38,6 +38,9 @@ M = TypeVar("M", bound=QueryMeta)
 
 log = logging.getLogger("proconsul.acl")
 
+TOKEN_LIFE_S_MIN = 60.0
+TOKEN_LIFE_S_MAX = 2**63 / 1e9  # the longest duration of Go, about 292 years
+
 
 class AclSystem:
     """The ACLs of one server."""
@@ -61,7 +64,7 @@ class AclSystem:
     def keeps_tokens(self) -> bool:
         """Whether this datacenter has tokens: the primary, and others with token replication."""
         return self.is_primary or (
-            self.settings.token_replication and bool(self.context.config.replication_token())
+            self.settings.enable_token_replication and bool(self.context.config.replication_token())
         )
 
     # -- where requests are answered -------------------------------------------------------

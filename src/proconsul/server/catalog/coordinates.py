@@ -72,7 +72,7 @@ class Coordinates:
     async def flush_forever(self) -> None:
         """Commits the collected updates every few seconds (`coordinate_update_s`)."""
         while True:
-            await asyncio.sleep(self._context.config.coordinate_update_s)
+            await asyncio.sleep(self._context.config.coordinate_update_period_s)
             pending, self._pending = list(self._pending.values()), {}
             if self._discarded:
                 log.warning("Discarded coordinate updates: number_discarded=%d", self._discarded)

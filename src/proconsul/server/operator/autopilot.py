@@ -114,7 +114,7 @@ class Autopilot:
                 if now >= self._observed_at + HEALTH_S:
                     silent_s = self._raft.last_contact_s or 0.0
                     await asyncio.sleep(SILENCE_S - silent_s + AFTER_HEARTBEATS_S)
-                    await self.look(config or self._context.config.autopilot)
+                    await self.look(config or self._context.config.autopilot.as_row())
                     self._observed_at = now
         return self.health
 

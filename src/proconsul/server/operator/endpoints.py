@@ -96,7 +96,7 @@ class OperatorEndpoints:
     async def prepare(self) -> None:
         """Writes the first settings of autopilot, from the configuration file. Raises `ProconsulError`."""
         if self._context.store.autopilot().value is None:
-            config = self._context.config.autopilot
+            config = self._context.config.autopilot.as_row()
             request = op.AutopilotSetConfigRequest(
                 datacenter=self._context.datacenter, config=config
             )

@@ -91,7 +91,7 @@ class RaftMembers:
 
     def _address(self, meta: ServerMeta) -> str:
         is_self = meta.id == self._config.identity.node_id
-        return host_port(self._config.rpc_advertise if is_self else meta.address)
+        return host_port(self._config.addresses.rpc_advertise if is_self else meta.address)
 
     def _alive(self, server_id: str) -> ServerMeta | None:
         owner = reconcile.live_owner(server_id, self._lan.members())

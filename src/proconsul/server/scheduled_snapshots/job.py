@@ -14,8 +14,8 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain.base import prepared
-from proconsul.domain.operator.scheduled_snapshots import SnapshotSchedule
 from proconsul.runtime.subprocesses import start_command
+from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.util.goduration import format_duration
 
 _WORKER = "proconsul.server.scheduled_snapshots.worker"

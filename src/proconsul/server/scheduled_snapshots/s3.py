@@ -15,14 +15,10 @@ import botocore.session
 from botocore import exceptions
 from botocore.config import Config
 
-from proconsul.domain.operator.scheduled_snapshots import (
-    S3Settings,
-    SnapshotName,
-    SnapshotSchedule,
-    parse_name,
-)
+from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
 from proconsul.net import trust
 from proconsul.server.scheduled_snapshots.stores import StoreError, verify
+from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 from proconsul.util.errors import ConfigError
 from proconsul.util.redact import HIDDEN, redact_credentials
 

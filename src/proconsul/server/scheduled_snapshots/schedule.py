@@ -11,11 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
 from proconsul.domain.errors import DomainError
-from proconsul.domain.operator.scheduled_snapshots import (
-    SavedSnapshot,
-    SnapshotSchedule,
-    SnapshotsReport,
-)
+from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.domain.system_metadata import Record
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.backoff import Backoff
@@ -23,6 +19,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
 from proconsul.server.subsystem import Subsystem
+from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.util.clock import rfc3339
 from proconsul.util.errors import ProconsulError
 
@@ -67,7 +64,7 @@ class ScheduledSnapshots:
 
     def __init__(self, context: ServerContext, raft: RaftNode, snapshots: Snapshots) -> None:
         self._context, self._raft, self._snapshots = context, raft, snapshots
-        self._schedule = context.config.snapshot_schedule
+        self._schedule = context.config.snapshot_agent
         self._changed = Signal()
         self._state, self._term = ScheduleState(), ""
         """The leader's copy, valid in this Raft term. It outlasts restores and failed writes."""
@@ -190,7 +187,7 @@ class ScheduledSnapshots:
         context, series = self._context, self._state.series
         if self._state.is_restored:  # the operator may want to try another snapshot
             schedule = replace(schedule, retain=0)
-        data_dir = str(context.config.data_dir or "")
+        data_dir = str(context.config.state_dir or "")
         try:
             saving = self._snapshots.temporary_archive(
                 schedule.local_scratch_path, schedule.timeout_s

@@ -13,11 +13,7 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
-from proconsul.domain.operator.scheduled_snapshots import (
-    DIGEST_CHARS,
-    SnapshotName,
-    SnapshotSchedule,
-)
+from proconsul.domain.operator.scheduled_snapshots import DIGEST_CHARS, SnapshotName
 from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob
 from proconsul.server.scheduled_snapshots.stores import (
@@ -26,6 +22,7 @@ from proconsul.server.scheduled_snapshots.stores import (
     StoreError,
     sha256_of,
 )
+from proconsul.settings.snapshots import SnapshotSchedule
 
 _DAMAGED_MAX = 10
 _ORPHAN_GRACE_S = 5

@@ -23,13 +23,16 @@ from proconsul.util.goquote import go_quote
 
 TTL_NS_MAX = 24 * 3600 * 1_000_000_000
 
+TTL_S_MIN = 10.0
+"""It applies unless `session_ttl_min` is set."""
+
 
 class Sessions:
     """Sessions and their renewal."""
 
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
         self._context, self._timers = context, timers
-        self._ttl_ns_min = int(context.config.session_ttl_min_s * 1e9)
+        self._ttl_ns_min = int((context.config.session_ttl_min_s or TTL_S_MIN) * 1e9)
         self._scanner = Scanner(context)
 
     async def apply(self, request: s.SessionRequest, call: Call) -> str:

@@ -17,6 +17,7 @@ import msgspec
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.pki import agent_ca, certs
+from proconsul.settings.enrolment import AgentCaSection
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
@@ -56,7 +57,7 @@ class Pki:
         name = AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,))
         request, now = agent_ca.signing_request(key), datetime.now(UTC)
         chain = agent_ca.sign_agent(
-            root, name, defaults.DOMAIN, request, now, defaults.AGENT_CERT_TTL_S
+            root, name, defaults.DOMAIN, request, now, AgentCaSection().cert_ttl_s
         )
         tls_files.install(data, key, Issued(chain, root.certificate))
         if host.is_server and host.is_primary:  # any of them may be the first leader

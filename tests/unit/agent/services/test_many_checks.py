@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
@@ -30,6 +29,7 @@ from proconsul.domain.catalog.definitions import (
     ServiceDefinition,
 )
 from proconsul.runtime.scope import TaskScope
+from tests.support.configs import runtime_config
 from tests.support.line_counts import Lines
 from tests.support.services_support import NODE, FakeCatalog, FakeClock, tokens
 
@@ -47,7 +47,7 @@ async def _registrations(
     data_dir: Path | None = None,
 ) -> AsyncIterator[tuple[Registrations, LocalState]]:
     identity = Identity(NODE.node, NODE.id, "dc1", "dc1")
-    settings = AgentSettings(identity, is_server=False, address="10.0.0.1", data_dir=data_dir)
+    settings = runtime_config(identity=identity, advertise="10.0.0.1", data_dir=data_dir)
     state = LocalState(NODE.node, 0.0)
     async with TaskScope("test") as scope:
         yield (

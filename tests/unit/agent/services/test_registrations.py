@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.configured import ConfiguredDefinitions
 from proconsul.agent.services.persisted import NotKeptError, Registration
@@ -25,6 +24,7 @@ from proconsul.domain.catalog.definitions import (
     UnknownIdError,
 )
 from proconsul.runtime.scope import TaskScope
+from tests.support.configs import runtime_config
 from tests.support.services_support import NODE, FakeCatalog, FakeClock, all_permissions, tokens
 
 TTL = 30_000_000_000
@@ -38,7 +38,7 @@ SHOP = ServiceDefinition(
 class _Agent:
     def __init__(self, data_dir: Path | None, clock: FakeClock | None = None) -> None:
         identity = Identity(NODE.node, NODE.id, "dc1", "dc1")
-        settings = AgentSettings(identity, is_server=False, address="10.0.0.1", data_dir=data_dir)
+        settings = runtime_config(identity=identity, advertise="10.0.0.1", data_dir=data_dir)
         self.clock = clock or FakeClock()
         self.state = LocalState(NODE.node, 0.0)
         self.scope = TaskScope("test")

@@ -3,7 +3,7 @@ from msgspec.structs import replace
 
 from proconsul.cli.agent.run import banner
 from proconsul.config.load import load_config
-from proconsul.config.model import AutoEncryptSection
+from proconsul.settings.enrolment import AutoEncryptSection
 
 
 @pytest.mark.parametrize(

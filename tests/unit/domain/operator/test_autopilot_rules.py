@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator import autopilot as ap
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
+from proconsul.settings.raft import DEFAULT_AUTOPILOT
 
 SECOND = 1_000_000_000
 GOOD = ap.ServerHealth(id="a", serf_status=1, last_contact_ns=0, last_term=3, last_index=1000)

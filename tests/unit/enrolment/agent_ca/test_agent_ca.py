@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
-from proconsul.agent.config import ClientConfig
 from proconsul.app.server_core import ServerCore
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import (
@@ -44,7 +43,8 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.ports import free_port
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from tests.support.server_support import LOOPBACK, gossip, identity, server_config
+from tests.support.configs import changed
+from tests.support.server_support import LOOPBACK, client_config, gossip, identity, server_config
 
 DAY_S = 86400
 WEB = AgentName("dc1", "web")
@@ -93,16 +93,16 @@ class Agents:
         if node.startswith("dc"):
             own, address = identity(node, datacenter=node), (LOOPBACK, free_port())
             wan = replace(gossip(f"{node}.{node}"), bind=address)
-            config = server_config(node, data, identity=own, wan=wan, tls=tls, bootstrap=True)
+            config = server_config(node, data, identity=own, wan=wan, rpc_tls=tls, bootstrap=True)
             if node in self.contexts:
                 config = self.contexts[node].config
-            core = ServerCore(replace(config, agent_ca=True), metrics, CallLimit(metrics))
+            core = ServerCore(changed(config, agent_ca_enabled=True), metrics, CallLimit(metrics))
             self.contexts[node] = core.server.context
             issue = partial(signing.issue, core.server.context)
         else:
             own = identity(node)
-            settings = ClientConfig(own, gossip(node), LOOPBACK, None, rpc_hold_s=0.05)
-            core = ClientCore(settings, tls, metrics, CallLimit(metrics))
+            settings = client_config(node, identity=own, rpc_hold_timeout_s=0.05)
+            core = ClientCore(settings, gossip(node), tls, metrics, CallLimit(metrics))
         self.cores[node] = core
         await core.start()
         first = self.cores["dc1"]

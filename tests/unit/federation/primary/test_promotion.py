@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.domain.acl import types as t
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc import methods
+from proconsul.settings.acl import AclSettings
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -121,7 +121,7 @@ async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
         for secret in ("", await token("scoped", rules=t.MANAGEMENT_RULES, datacenters=["dc1"])):
             fed.replication_tokens["dc1"] = secret
             assert "dc1.dc1 could not copy from dc2" in await refusals()
-        await fed.restart("dc2", acl=replace(ACL, token_replication=False))
+        await fed.restart("dc2", acl=replace(ACL, enable_token_replication=False))
         await fed.agree_on("dc1")
         assert "dc2.dc2 would lose tokens: set acl.enable_token_replication" in await refusals()
         lan = fed.servers["dc2"].lan

@@ -111,7 +111,7 @@ async def test_the_record_alone_revokes_all_access_until_a_new_invitation(cluste
     assert (len(plan.tokens), plan.invitations) == (len(enrolled.tokens), 2)
     assert any("proconsul tls ca rotate" in exposure.commands for exposure in plan.exposures)
 
-    grpc = partial(connected, cluster.first.config.rpc_advertise, server.network.dialer)
+    grpc = partial(connected, cluster.first.config.addresses.rpc_advertise, server.network.dialer)
     async with grpc() as client:
         stream_id = await client.subscribe(1, "web", ROOT)
         await client.snapshot(stream_id)

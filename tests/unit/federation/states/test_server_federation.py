@@ -24,7 +24,7 @@ def _upsert(datacenter: str) -> f.FederationStateRequest:
 
 def test_gateways_cannot_be_used_without_certificates() -> None:
     with pytest.raises(ConfigError, match="needs ca_file, cert_file and key_file"):
-        Server(server_config("s1", mesh_gateway_federation=True), Metrics())
+        Server(server_config("s1", enable_mesh_gateway_wan_federation=True), Metrics())
 
 
 async def test_concurrent_callers_share_a_status_report_and_a_later_one_gets_its_own() -> None:

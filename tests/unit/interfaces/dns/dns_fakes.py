@@ -22,6 +22,7 @@ from proconsul.reads.agent_cache.cache import CacheMeta
 from proconsul.reads.agent_cache.types import CacheType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.settings.dns import Dns
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from tests.support.blocking import run_blocking
@@ -129,7 +130,10 @@ class DnsHarness:
 
         self.agent = agent
         self.now, self.token = 0.0, "token"
-        self.settings = dataclasses.replace(SETTINGS, **settings)
+        own = {
+            f.name: settings.pop(f.name) for f in dataclasses.fields(SETTINGS) if f.name in settings
+        }
+        self.settings = dataclasses.replace(SETTINGS, **own, options=Dns(**settings))
         clock: Callable[[], float] = lambda: self.now  # noqa: E731
         self.server = DnsServer(
             agent, self.settings, exchange, lambda: self.token, random.Random(1), clock, lambda: 7.0

@@ -307,7 +307,7 @@ def test_failures() -> None:
 def test_answers_too_stale_are_asked_for_again() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
     agent.last_contact_ns = 6_000_000_000
-    ask = DnsHarness(agent, max_stale_ns=5_000_000_000)
+    ask = DnsHarness(agent, max_stale_s=5)
     assert addresses(ask("web.service.consul")) == ["10.0.0.1"]
     assert [request.allow_stale for _, request in agent.calls] == [True, False]
     assert all(request.token == "token" for _, request in agent.calls)
@@ -317,14 +317,14 @@ def test_answers_too_stale_are_asked_for_again() -> None:
 
 def test_the_agents_cache_is_asked_where_so_configured() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
-    ask = DnsHarness(agent, use_cache=True, cache_max_age_ns=5)
+    ask = DnsHarness(agent, use_cache=True, cache_max_age_s=5e-9)
     for _ in range(2):
         for name in ("web.service.consul", "a.node.consul", "web.query.consul"):
             assert addresses(ask(name)) == ["10.0.0.1"]
     assert len(agent.calls) == 3
     assert agent.calls[0][1].max_age_ns == 5
     agent.last_contact_ns = 10
-    stale = DnsHarness(agent, use_cache=True, max_stale_ns=5)
+    stale = DnsHarness(agent, use_cache=True, max_stale_s=5e-9)
     agent.cache.kept.clear()
     assert addresses(stale("web.service.consul")) == ["10.0.0.1"]
     assert [request.allow_stale for _, request in agent.calls[3:]] == [True, False]
@@ -333,7 +333,7 @@ def test_the_agents_cache_is_asked_where_so_configured() -> None:
 def test_ttls() -> None:
     ttl = {"web*": 3, "webber": 4, "*": 9, "w*": 5}
     ask = DnsHarness(
-        FakeAgent(web=fleet(1), webber=fleet(1), x=fleet(1)), service_ttl=ttl, node_ttl=8
+        FakeAgent(web=fleet(1), webber=fleet(1), x=fleet(1)), service_ttl_s=ttl, node_ttl_s=8
     )
     found = {name: ask(f"{name}.service.consul").rr[0].ttl for name in ("web", "webber", "x")}
     assert found == {"web": 3, "webber": 4, "x": 9}
@@ -552,7 +552,9 @@ def test_metadata_as_text() -> None:
     ask = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]))
     assert addresses(ask("a.node.consul", "TXT")) == ['"plain"', '"rack=7"']
     assert len(ask("a.node.consul").ar) == 2
-    bare = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]), node_meta_txt=False)
+    bare = DnsHarness(
+        FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]), enable_additional_node_meta_txt=False
+    )
     assert bare("a.node.consul").ar == []
     assert len(bare("web.service.consul", "SRV").ar) == 1
     assert len(bare("a.node.consul", "ANY").rr) == 3
@@ -621,7 +623,7 @@ def test_recursors_can_be_asked_in_random_order() -> None:
         asked.add(server)
         return bytes(dnslib.DNSRecord.parse(data).reply().pack())
 
-    ask = DnsHarness(FakeAgent(), exchange, recursors=servers, shuffles_recursors=True)
+    ask = DnsHarness(FakeAgent(), exchange, recursors=servers, recursor_strategy="random")
     for _ in range(20):
         ask("www.example.com")
     assert asked == set(servers)

@@ -128,7 +128,7 @@ async def test_what_the_official_client_sends_is_taken(path: str, method: str, b
 async def test_fields_that_the_official_client_left_unset_do_no_harm(
     path: str, method: str, body: dict[str, Any]
 ) -> None:
-    api, agent = make(acls_enabled=True)
+    api, agent = make(acl_enabled=True)
     agent.answers[method] = None
     await ask(api, "PUT", f"/v1/{path}", json.dumps(body))
     assert [called for called, _ in agent.calls] == [method]

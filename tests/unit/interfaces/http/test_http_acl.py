@@ -43,7 +43,7 @@ class Agent(FakeAgent):
 def _api(**answers: Any) -> tuple[HttpApi, Agent]:
     agent = Agent()
     agent.answers |= {METHODS[f"ACL.{method}"]: answer for method, answer in answers.items()}
-    return make(agent, acls_enabled=True, primary_datacenter=lambda: "dc0")[0], agent
+    return make(agent, acl_enabled=True, primary_datacenter="dc0")[0], agent
 
 
 async def test_without_acls_all_of_it_is_off() -> None:

@@ -143,7 +143,7 @@ def test_locks_are_taken_and_given_back(flag: str, op: str) -> None:
 
 
 def test_value_limit_with_and_without_length() -> None:
-    api, _ = make(kv_value_bytes_max=10)
+    api, _ = make(kv_max_value_size=10)
     text = b"Request body(11 bytes) too large, max size: 10 bytes."
     late = put(api, "/v1/kv/a", b"x" * 11)
     assert late.status == 413
@@ -194,7 +194,7 @@ def test_a_key_may_have_dots_spaces_and_escapes_within(key: str) -> None:
 
 @pytest.mark.parametrize("key", ["a//b", "a/../b", "a/./b", "a//", "..", "/a", "a/.."])
 async def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
-    api, agent = make(validates_keys=False)
+    api, agent = make(disable_kv_key_validation=True)
     escaped = quote(key, safe="").replace(".", "%2E")
     targets = [escaped, key] if key.startswith("a/") and not key.endswith("..") else [escaped]
     for target in targets:
@@ -384,7 +384,7 @@ def test_filters_that_make_no_sense_are_refused() -> None:
 
 
 def test_metrics_count_requests() -> None:
-    api, _ = make(prometheus_retention_s=60.0)
+    api, _ = make(prometheus_retention_time_s=60.0)
     get(api, "/v1/kv/a")
     names = [one["Name"] for one in json.loads(get(api, "/v1/agent/metrics").body)["Samples"]]
     assert "consul.api.http" in names
@@ -393,9 +393,8 @@ def test_metrics_count_requests() -> None:
 
 
 def test_write_access_and_blocked_endpoints() -> None:
-    from ipaddress import ip_network
 
-    api, _ = make(allow_write_from=(ip_network("10.0.0.0/8"),), block_endpoints=("/v1/agent",))
+    api, _ = make(allow_write_http_from=("10.0.0.0/8",), block_endpoints=("/v1/agent",))
     refused = put(api, "/v1/kv/a", b"x")
     assert (refused.status, refused.body) == (403, b"Access is restricted")
     assert get(api, "/v1/agent/self").body == b"Endpoint is blocked by agent configuration"
@@ -403,7 +402,7 @@ def test_write_access_and_blocked_endpoints() -> None:
 
 
 def test_keys_that_are_not_utf8_do_not_break_json() -> None:
-    api, _ = make(unprintable_paths_allowed=True)
+    api, _ = make(disable_http_unprintable_char_filter=True)
     assert put(api, "/v1/kv/%ff", b"x").status == 200
     answer = get(api, "/v1/kv/%ff")
     assert answer.status == 200
@@ -423,11 +422,11 @@ def test_work_is_done_in_the_name_of_who_asks() -> None:
             return super().try_rpc(method, request)
 
     seen: list[Hashable] = []
-    api, _ = make(Agent(), acls_enabled=True, default_token=lambda: "")
+    api, _ = make(Agent(), acl_enabled=True, default_token=lambda: "")
     get(api, "/v1/kv/a", x_consul_token="t")
     get(api, "/v1/kv/a?token=u")
     get(api, "/v1/kv/a")
-    api, _ = make(Agent(), acls_enabled=True, default_token="d")
+    api, _ = make(Agent(), acl_enabled=True, default_token=lambda: "d")
     get(api, "/v1/kv/a")
     assert seen == [("127.0.0.1", "t"), ("127.0.0.1", "u"), ANONYMOUS, ("127.0.0.1", "d")]
 

@@ -34,7 +34,7 @@ async def lines_of(method: str, target: str, body: Any = None, **headers: str) -
     """Returns the lines of the busiest turn. The request is sent before, so that imports do not count."""
     lines, agent = Lines("util/nesting.py"), FakeAgent()  # that is a part of parsing
     agent.answers = defaultdict(PermissionDeniedError)
-    api, _ = make(agent, acls_enabled=True)
+    api, _ = make(agent, acl_enabled=True)
     text = "" if body is None else json.dumps(body)
     await ask(api, method, target, text, **headers)
     return await lines.busiest_iteration(ask(api, method, target, text, **headers))
@@ -46,7 +46,7 @@ def survives(method: str, target: str, body: Any) -> bool:
     agent.answers = defaultdict(PermissionDeniedError)
     agent.connect = Mock(authorize=Mock(side_effect=PermissionDeniedError))
     with patch("proconsul.interfaces.http.api.log") as log:
-        run_blocking(ask(make(agent, acls_enabled=True)[0], method, target, json.dumps(body)))
+        run_blocking(ask(make(agent, acl_enabled=True)[0], method, target, json.dumps(body)))
     return not log.exception.called
 
 
@@ -144,7 +144,7 @@ def test_invented_tokens_count_as_one_client_and_share_the_roots() -> None:
             raise PermissionDeniedError
 
     keys, clients = set[Any](), list[Any]()
-    api, agent = make(acls_enabled=True)
+    api, agent = make(acl_enabled=True)
     agent.cache = Cache()  # type: ignore[attr-defined]
     for query in ("token=bad&filter=a", "filter=b", "token=good"):
         get(api, f"/v1/agent/connect/ca/roots?{query}")

@@ -52,7 +52,7 @@ BODIES = {
 
 @pytest.fixture
 def api() -> HttpApi:
-    api, agent = make(acls_enabled=True)
+    api, agent = make(acl_enabled=True)
     agent.answers = dict.fromkeys((methods.CATALOG_REGISTER, methods.CONFIG_ENTRY_APPLY), None)
     return api
 
@@ -105,7 +105,7 @@ async def test_a_large_body_is_decoded_only_for_who_may_write(
     body: bytes, authorizer: Authorizer | Exception, error: bytes
 ) -> None:
     agent = Guarded(authorizer)
-    api, _ = make(agent, acls_enabled=True)
+    api, _ = make(agent, acl_enabled=True)
     answer = await ask(api, "PUT", REGISTER, body)
     assert (answer.status, answer.body) == (403, error)
 

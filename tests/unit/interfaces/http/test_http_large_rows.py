@@ -23,7 +23,7 @@ PAIRS = {str(number): "" for number in range(1024)}
 
 
 def read(agent: Any, path: str) -> Any:
-    api, _ = make(agent, acls_enabled=True)
+    api, _ = make(agent, acl_enabled=True)
     if hasattr(agent, "service_lists"):
         api.service_lists = agent.service_lists
     response = get(api, path)

@@ -159,11 +159,11 @@ async def test_chunks_joined_are_what_one_buffer_would_be(
     path: str, pretty: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target = path + ("&" if "?" in path else "?") + "pretty" if pretty else path
-    api, _ = make(agent(), acls_enabled=True)
+    api, _ = make(agent(), acl_enabled=True)
     long = await ask(api, "GET", target)
     monkeypatch.setattr(encoder, "SHORT_ROWS", 1 << 30)
     monkeypatch.setattr(encoder, "SHORT_BYTES", 1 << 30)
-    api, _ = make(agent(), acls_enabled=True)
+    api, _ = make(agent(), acl_enabled=True)
     short = await ask(api, "GET", target)
     assert long.status == 200
     assert long.chunks

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
-from ipaddress import IPv4Network
 from typing import Any
 
 import pytest
@@ -19,11 +18,11 @@ from proconsul.domain.operator import types as op
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
-from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.wire.gotime import encode_time
+from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 
 
@@ -66,7 +65,7 @@ def agent() -> _Agent:
 
 @pytest.fixture
 def api(agent: _Agent) -> HttpApi:
-    return build_api(agent, HttpApiConfig(datacenter="dc1", node_name="n1"))
+    return build_api(agent, runtime_config())
 
 
 async def ask(
@@ -165,15 +164,15 @@ def test_only_snapshots_that_are_restored_are_spooled(api: HttpApi) -> None:
     [
         ("POST", {}, 405, b"method POST not allowed"),
         ("PUT", {"block_endpoints": ("/v1/snapshot",)}, 403, b"Endpoint is blocked"),
-        ("PUT", {"allow_write_from": (IPv4Network("10.0.0.0/8"),)}, 403, b"Access is restricted"),
-        ("PUT", {"allow_write_from": (IPv4Network("127.0.0.0/8"),)}, 0, b""),
+        ("PUT", {"allow_write_http_from": ("10.0.0.0/8",)}, 403, b"Access is restricted"),
+        ("PUT", {"allow_write_http_from": ("127.0.0.0/8",)}, 0, b""),
         ("PUT", {}, 0, b""),
     ],
 )
 def test_a_restore_that_is_refused_is_refused_before_its_bytes_are_sent(
     agent: _Agent, method: str, settings: dict[str, Any], status: int, text: bytes
 ) -> None:
-    config = HttpApiConfig("dc1", "n1", response_headers={"X-Own": "1"}, **settings)
+    config = runtime_config(response_headers={"X-Own": "1"}, **settings)
     request = Request(method, b"/v1/snapshot?dc=x", ("127.0.0.1", 5))
     request.content_length = 60 << 30
     answer = build_api(agent, config).admit(request)

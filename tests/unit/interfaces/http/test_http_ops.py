@@ -239,7 +239,7 @@ def test_reads_spare_the_log_and_writes_do_not() -> None:
     ],
 )  # fmt: skip
 def test_bad_transactions(body: Any, status: int, text: str) -> None:
-    api, _ = make(Agent(), kv_value_bytes_max=8, txn_bytes_max=2000)
+    api, _ = make(Agent(), kv_max_value_size=8, txn_max_req_len=2000)
     answer = put(api, "/v1/txn", body)
     assert answer.status == status
     assert text in answer.body.decode()

@@ -28,7 +28,7 @@ EXACT = "/v1/connect/intentions/exact?source=a&destination=b"
 
 @pytest.mark.parametrize("allows", [True, False])
 def test_every_response_names_the_default_policy(allows: bool) -> None:
-    api, _ = make(default_policy_allows=allows)
+    api, _ = make(default_policy="allow" if allows else "deny")
     expected = b"X-Consul-Default-Acl-Policy: %b\r\n" % (b"allow" if allows else b"deny")
     for target in ("/v1/agent/members", "/v1/kv/none", "/v1/agent/service/none"):
         assert expected in get(api, target).head
@@ -185,7 +185,7 @@ async def test_a_config_entry_is_deleted_if_it_is_the_version_named(deleted: boo
 
 
 def test_tokens_are_listed_by_service() -> None:
-    api, agent = make(acls_enabled=True)
+    api, agent = make(acl_enabled=True)
     stubs = [
         t.ACLTokenListStub(accessor_id=name, service_identities=[t.ACLServiceIdentity(name)])
         for name in ("web", "db")
@@ -197,7 +197,7 @@ def test_tokens_are_listed_by_service() -> None:
 
 
 def test_a_token_is_shown_with_what_it_links() -> None:
-    api, agent = make(acls_enabled=True, default_policy_allows=False, down_policy="deny")
+    api, agent = make(acl_enabled=True, default_policy="deny", down_policy="deny")
     own, shared = t.ACLLink(id="p1"), t.ACLLink(id="p2")
     token = t.ACLToken(accessor_id="a", policies=[own, shared], roles=[t.ACLLink(id="r")])
     agent.answers[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=token, **META)

@@ -106,7 +106,7 @@ async def test_tasks_are_shown_with_what_they_wait_for() -> None:
     ("settings", "target", "status"),
     [
         ({}, "heap", 401),
-        ({"acls_enabled": True}, "cmdline", 200),
+        ({"acl_enabled": True}, "cmdline", 200),
         ({"enable_debug": True}, "nothing", 404),
         ({"enable_debug": True}, "profile?seconds=0", 400),
         ({"enable_debug": True}, "profile?seconds=301", 400),

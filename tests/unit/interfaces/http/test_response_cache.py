@@ -24,7 +24,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.interfaces.http.response_cache import ENTRY_FRACTION, REQUEST_BYTES_MAX
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import collecting
-from proconsul.rpc.limits import Rates
+from proconsul.settings.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
 from proconsul.telemetry.recording import record_metrics
 from tests.support.endpoint_support import registration

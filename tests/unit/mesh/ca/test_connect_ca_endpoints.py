@@ -7,7 +7,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.log.messages import MessageType
@@ -21,6 +20,7 @@ from proconsul.rpc.client.insecure import only_insecure
 from proconsul.rpc.table import Call, Method
 from proconsul.testing.trees import in_words_of_1_8
 from proconsul.util.errors import ProconsulError
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 
 SIGNED = ca.IssuedCert(cert_pem="signed")
@@ -29,8 +29,8 @@ SIGNED = ca.IssuedCert(cert_pem="signed")
 def server(**settings: bool) -> Any:
     """A context with everything turned on, unless told otherwise."""
     context = ServerInMemory()
-    on = {"connect_enabled": True, "auto_encrypt": True, **settings}
-    context.config = replace(context.config, **on)  # type: ignore[arg-type]
+    on = {"connect_enabled": True, "allow_tls": True, **settings}
+    context.config = changed(context.config, **on)  # type: ignore[arg-type]
     return context
 
 
@@ -178,7 +178,7 @@ async def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
     assert (methods.CONNECT_CA_SIGN, request) in asked
     elsewhere = await _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
     assert "mismatched datacenter (client_dc=" in elsewhere  # Consul #14832
-    off = auto_encrypt(auto_encrypt=False)
+    off = auto_encrypt(allow_tls=False)
     expected = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
     assert await _outcome(off.sign(request, _call(""))) == expected
 

@@ -24,10 +24,11 @@ from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
-from proconsul.reads.agent_cache.cache import Cache, CacheOptions
+from proconsul.reads.agent_cache.cache import Cache
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError

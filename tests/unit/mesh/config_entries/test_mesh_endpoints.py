@@ -11,7 +11,6 @@ import pytest
 from msgspec import convert
 from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain import options as o
@@ -31,6 +30,8 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.reads import RequestError
+from proconsul.settings.acl import AclSettings
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, may, only_ok, registration
 
 SERVICE = {"Kind": "service-defaults", "Name": "ok-web", "Protocol": "http"}
@@ -43,7 +44,7 @@ class MeshServerInMemory(ServerInMemory):
 
     def __init__(self, *, enabled: bool = True, default_allow: bool = True) -> None:
         super().__init__()
-        self.config = replace(
+        self.config = changed(
             self.config,
             identity=Identity("s1", "i", "dc1", "dc9"),
             connect_enabled=enabled,

@@ -20,6 +20,7 @@ from proconsul.mesh.proxycfg.overrides import overrides_of
 from proconsul.rpc import methods
 from proconsul.rpc.table import EndpointTable
 from proconsul.util.errors import ProconsulError
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, may
 
 OPERATOR, NODES = 'operator = "write"', 'node_prefix "" { policy = "read" } '
@@ -80,7 +81,7 @@ async def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any)
     "config", [{}, {"envoy_listener_json": "{}"}, {"envoy_cluster_json": "{}"}]
 )
 async def test_hand_written_envoy_json_keeps_its_chain(server: Any, config: dict[str, str]) -> None:
-    server.config = replace(server.config, connect_enabled=True)
+    server.config = changed(server.config, connect_enabled=True)
     authority = CARequest(op="set-config", config=CAConfiguration(cluster_id="c"))
     await server.apply(MessageType.CONNECT_CA, authority)
     request = replace(overrides_of(Upstream(config=config), "dc1", "local"), name="api")

@@ -15,11 +15,11 @@ import pytest
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.config.model import Tls
 from proconsul.mesh.envoy.resources import LISTENER
 from proconsul.mesh.xds.server import SERVICE, XdsConfig, XdsServer
 from proconsul.mesh.xds.tls_relay import TlsRelay
 from proconsul.runtime.scope import TaskScope
+from proconsul.settings.tls import Tls
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError

@@ -21,6 +21,7 @@ from proconsul.rpc.errors import DeadlineError
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
 from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.settings.dns import Dns
 from proconsul.wire.gotime import encode_time
 from tests.support.views_in_memory import Client, nodes, running_client
 
@@ -125,7 +126,7 @@ async def test_an_expired_token_loses_its_watches_and_cached_responses(client: C
 
 
 def dns_of(client: Client, **options: Any) -> DnsServer:
-    settings = DnsSettings("dc1", "c1", (b"consul",), **options)
+    settings = DnsSettings("dc1", "c1", (b"consul",), options=Dns(**options))
     clock = asyncio.get_running_loop().time
     no_recursor: Any = None
     rng = random.Random(1)
@@ -249,7 +250,7 @@ async def test_a_server_that_has_not_caught_up_publishes_no_empty_list(client: C
 
 
 async def test_dns_answers_from_a_view_without_servers_until_max_stale(client: Client) -> None:
-    dns = dns_of(client, max_stale_ns=60 * 10**9)
+    dns = dns_of(client, max_stale_s=60)
     question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     await addresses(dns, question)
     client.is_silent = True

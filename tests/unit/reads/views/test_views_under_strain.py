@@ -18,11 +18,12 @@ from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc import methods
-from proconsul.rpc.limits import ENFORCING, Rates
+from proconsul.rpc.limits import ENFORCING
 from proconsul.rpc.table import Call
 from proconsul.runtime.clients import BusyError
 from proconsul.server.streaming import endpoints, forwarding
 from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.settings.limits import Rates
 from tests.support.views_in_memory import ID, Client, nodes, running_client
 
 pytestmark = pytest.mark.virtual_time
@@ -89,7 +90,7 @@ async def test_cached_reads_do_not_freeze_while_a_server_has_no_capacity(client:
 
 async def test_the_rate_limit_counts_new_views_and_no_heartbeats(client: Client) -> None:
     watch, limits = await client.watch(), client.server.request_limits
-    limits.change(Rates(ENFORCING, read=1))
+    limits.change(Rates(ENFORCING, read_rate=1))
     reads = (client.read(service_name=f"web{n}") for n in range(30))
     responses = await asyncio.gather(*reads, return_exceptions=True)
     assert sum(isinstance(response, ViewResponse) for response in responses) == 10
@@ -148,7 +149,7 @@ async def test_cached_reads_have_the_age_of_a_server_without_a_leader(client: Cl
 async def test_fake_digests_and_empty_requests_count_as_reads(client: Client) -> None:
     routes: Any = client.server
     channels = endpoints.Channels(routes.context, client.publisher, routes)
-    routes.request_limits.change(Rates(ENFORCING, read=1))
+    routes.request_limits.change(Rates(ENFORCING, read_rate=1))
     views = [s.ViewRequest(n, "web", token="app", digest="fake") for n in range(64)]
     name, call = "a" * 32, Call(NOBODY, None)
     request = s.ChannelRequest(channel=name, min_query_index=1, subscribe=views)
@@ -165,7 +166,7 @@ async def test_unchanged_views_change_servers_within_a_low_rate_limit(client: Cl
     for n in range(40):
         client.register("n1", f"web{n}")
         await client.read(service_name=f"web{n}")
-    client.server.request_limits.change(Rates(ENFORCING, read=1))
+    client.server.request_limits.change(Rates(ENFORCING, read_rate=1))
     client.events.clear()
     client.change_server()
     await asyncio.sleep(3)

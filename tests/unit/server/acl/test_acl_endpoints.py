@@ -166,7 +166,7 @@ def test_where_requests_go() -> None:
         ("RoleDelete", r.ACLRoleDeleteRequest(datacenter="dc2")),
     ):
         assert asked.prepared(method, request).datacenter == "dc1"
-    without = Asked("dc2", token_replication=False)
+    without = Asked("dc2", enable_token_replication=False)
     assert without.prepared("TokenList", listing) == r.ACLTokenListRequest(
         datacenter="dc1", include_global=True
     )

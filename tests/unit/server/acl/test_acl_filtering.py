@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
-from proconsul.acl.settings import AclSettings
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
+from proconsul.settings.acl import AclSettings
+from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, may, registration
 
 NODE = 'node "ok-node" { policy = "write" }'
@@ -154,7 +154,7 @@ def test_keys_are_listed_for_who_may_list_them_if_that_is_asked_for() -> None:
     server = ServerInMemory()
     reads, lists = (may(f'key_prefix "" {{ policy = "{p}" }}') for p in ("read", "list"))
     server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), reads)
-    server.config = replace(server.config, acl=AclSettings(enable_key_list_policy=True))
+    server.config = changed(server.config, acl=AclSettings(enable_key_list_policy=True))
     server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), lists)
     for method, request in (
         (methods.KVS_LIST, kv.KeyRequest(key="a")),

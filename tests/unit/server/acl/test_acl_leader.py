@@ -14,6 +14,7 @@ from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.log.messages import MessageType
 from proconsul.server.acl import leader as acl_leader
+from proconsul.settings.acl import AclTokens
 from proconsul.state.table import POLICIES, TOKENS
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.gotime import encode_time
@@ -37,7 +38,7 @@ class Leader(AclInMemory):
 
 
 def test_a_new_system_gets_its_rows_once() -> None:
-    leader = Leader(master_token=MASTER)
+    leader = Leader(tokens=AclTokens(master=MASTER))
     leader.initialize()
     assert leader.secrets() == [MASTER, "anonymous"]
     assert not leader.system.rows.can_bootstrap()[0]
@@ -59,7 +60,7 @@ def test_a_later_master_token_is_no_bootstrap_and_a_policys_name_stays() -> None
         r.ACLTokenBootstrapRequest(t.ACLToken(accessor_id=str(uuid.uuid4()), secret_id="first")),
     )
     index = leader.system.rows.can_bootstrap()[1]
-    later = Leader(master_token="not-a-uuid")
+    later = Leader(tokens=AclTokens(master="not-a-uuid"))
     later.server.index = leader.server.index
     later.server.fsm.restore(leader.server.fsm.snapshot())
     later.initialize()

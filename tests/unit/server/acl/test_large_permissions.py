@@ -14,12 +14,12 @@ import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
-from proconsul.acl.settings import AclSettings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.server.acl.source import StoreSource
+from proconsul.settings.acl import AclSettings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from tests.support.call_counts import Calls

@@ -9,7 +9,6 @@ import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
-from proconsul.acl.settings import AclSettings
 from proconsul.domain import errors
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.rules import RulesError
@@ -18,6 +17,7 @@ from proconsul.domain.base import raw_bytes
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.rpc.table import Method
 from proconsul.server.acl.source import StoreSource
+from proconsul.settings.acl import AclSettings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.gotime import encode_time
@@ -31,7 +31,9 @@ class World:
 
     def __init__(self, *, is_primary: bool = True, replicates: bool = False) -> None:
         self.fsm, self.index, self.now = Fsm(), 9, 0.0
-        settings = AclSettings(enabled=True, default_policy="deny", token_replication=replicates)
+        settings = AclSettings(
+            enabled=True, default_policy="deny", enable_token_replication=replicates
+        )
         self.resolver = TokenResolver(
             settings,
             StoreSource(self.fsm.store, settings, self._unix_ns, is_primary=is_primary),

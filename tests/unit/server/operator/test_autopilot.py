@@ -13,9 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.app.server import Server as ProconsulServer
 from proconsul.domain.base import encode
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.raft.core.types import NotLeader
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods.operator import RaftStats
@@ -24,6 +22,7 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.operator import admission, autopilot
 from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.tags import server_tags
+from proconsul.settings.raft import DEFAULT_AUTOPILOT, RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
@@ -264,15 +263,14 @@ async def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
 ) -> None:
     """`raft_multiplier` scales the heartbeat timeout, but not the threshold of the last contact."""
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
-    settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=SECOND)
     servers = [
         ProconsulServer(
             server_config(
                 name,
                 tmp_path / name,
                 bootstrap=name == "s1",
-                raft=RaftConfig.scaled(),
-                autopilot=settings,
+                raft=RaftSection(5.0, 5.0, 2.5),
+                server_stabilization_time_s=1,
             ),
             Metrics(),
         )

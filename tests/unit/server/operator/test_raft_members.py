@@ -10,11 +10,12 @@ from msgspec import structs
 
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import SERVERS_MAX
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.tags import server_tags
+from proconsul.settings.raft import DEFAULT_AUTOPILOT
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.configs import changed
 from tests.support.server_support import server_config
 
 
@@ -35,7 +36,7 @@ class _Server:
         config = server_config("s1")
         # Its address is what it was started with.
         advertised = ("127.0.0.1", int(members[0].tags["port"]))
-        self.config = SimpleNamespace(identity=config.identity, rpc_advertise=advertised)
+        self.config = changed(config, rpc_advertise=advertised)
         self.autopilot_config = DEFAULT_AUTOPILOT
         self.done: list[tuple[str, str]] = []
         self.peers = peers

@@ -7,14 +7,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import to_delete
-from proconsul.domain.operator.types import DEFAULT_AUTOPILOT
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.raft.core.membership import voters
 from proconsul.rpc import methods
@@ -27,8 +25,7 @@ from tests.support.server_support import running, server_config
 
 @asynccontextmanager
 async def two_voters(data_dir: Path) -> AsyncIterator[tuple[Server, Server]]:
-    settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=0)
-    leader = Server(server_config("s1", bootstrap=True, autopilot=settings), Metrics())
+    leader = Server(server_config("s1", bootstrap=True, server_stabilization_time_s=0), Metrics())
     other = Server(server_config("s2", data_dir), Metrics())
     async with running(leader, other):
         await until(lambda: len(voters(leader.raft.configuration()[0])) == 2)

@@ -27,7 +27,7 @@ SETUPS = {
     "mesh": NO_ACLS,
     "fixed cluster ID": {**NO_ACLS, "ca_config": {"ClusterID": MASTER}},
     "ACLs": {"connect_enabled": False},
-    "policies only": {"connect_enabled": False, "acl": {"token_replication": False}},
+    "policies only": {"connect_enabled": False, "acl": {"enable_token_replication": False}},
     "neither": {**NO_ACLS, "connect_enabled": False},
 }
 
@@ -37,7 +37,7 @@ async def fill(pair: Pair) -> dict[Any, Any]:
     await primary.write("service-defaults", "db", Protocol="http")
     for name in ("dc2", "dc3"):
         await primary.rpc(methods.FEDERATION_STATE_APPLY, op="upsert", state=FederationState(name))
-    if primary.config.connect_enabled:
+    if primary.config.connect.enabled:
         await primary.deny("web", "db")
     if primary.config.acl.enabled:
         await primary.new_token("")

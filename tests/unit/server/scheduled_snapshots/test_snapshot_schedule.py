@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.app.debug_config import debug_config
 from proconsul.cli.main import main
+from proconsul.config.debug_config import debug_config
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
-from proconsul.domain.operator.scheduled_snapshots import (
-    SavedSnapshot,
-    SnapshotSchedule,
-    SnapshotsReport,
-)
+from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.federation.status.overview.advice import advise
 from proconsul.federation.status.overview.findings import State
 from proconsul.federation.status.overview.server_rows import Overview, ServerRow
 from proconsul.server.scheduled_snapshots.schedule import ScheduleState
+from proconsul.settings.snapshots import SnapshotSchedule
 
 
 def load(block: str, role: str = "-server") -> Loaded:

@@ -18,11 +18,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.domain.operator.scheduled_snapshots import S3Settings, SnapshotSchedule
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.server.scheduled_snapshots import stores
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
 from proconsul.server.scheduled_snapshots.worker import work
+from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 from proconsul.wire.raft import Configuration
 
 SERIES = "0123abcd"
@@ -118,7 +118,7 @@ def test_a_damaged_archive_is_not_stored(tmp_path: Path) -> None:
 
 
 def s3_job(port: int, fd: int = -1, timeout_s: float = 60, **fields: Any) -> SnapshotJob:
-    s3 = S3Settings("bucket", s3_endpoint=f"http://127.0.0.1:{port}", **(KEYS | fields))
+    s3 = S3Settings("bucket", "", s3_endpoint=f"http://127.0.0.1:{port}", **(KEYS | fields))
     return SnapshotJob(SnapshotSchedule(s3=s3, timeout_s=timeout_s), "dc1", SERIES, 1, fd)
 
 

@@ -79,7 +79,7 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
     found = [
         _Comparison("config-entries", store.config_entries.replicated().whole(), listed.whole())
     ]
-    if context.config.connect_enabled:
+    if context.config.connect.enabled:
         await context.primary.check(token, "intention")
         _, theirs = await IntentionReplica(context).fetch(0, token)
         ours, accessors = (

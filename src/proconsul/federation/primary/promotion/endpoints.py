@@ -75,7 +75,7 @@ class Promotions:
 
     async def catch_up(self, request: p.PromoteRequest, call: Call) -> int:
         self._require_management(call)
-        if (acl := self._context.config.acl).enabled and not acl.token_replication:
+        if (acl := self._context.config.acl).enabled and not acl.enable_token_replication:
             raise RequestError("its leader does not copy tokens: set acl.enable_token_replication")
         await self._catch_up()
         if (primary := self._identity.primary_datacenter) != request.primary:
@@ -102,7 +102,7 @@ class Promotions:
         if not acl.enabled or (call.authorizer.operator_write() and call.authorizer.acl_write()):
             return
         reason = f'the token needs operator = "write" and acl = "write" in {here}'
-        if not acl.token_replication and not self._identity.is_primary:
+        if not acl.enable_token_replication and not self._identity.is_primary:
             reason += (
                 ", which has no copy of the tokens (acl.enable_token_replication). If the primary is lost, "
                 f"promote another datacenter, or {p.MANUAL_PROCEDURE}"

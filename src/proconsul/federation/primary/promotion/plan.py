@@ -65,8 +65,8 @@ class Planner:
         return ServerFacts(
             self._identity.primary_datacenter,
             config.acl.enabled,
-            config.connect_enabled,
-            config.acl.token_replication,
+            config.connect.enabled,
+            config.acl.enable_token_replication,
             await _token_problem(self._context, request.target) if will_copy else "",
             tuple(consul_agents(self._gossip.lan.members())[:NAMES_MAX]),
             self.replicated(),
@@ -204,7 +204,7 @@ class Planner:
     def _lacks_first_copy(self) -> bool:
         config, store = self._context.config, self._context.store
         lacks_acls = config.acl.enabled and not store.acl.token_by_secret(ANONYMOUS_SECRET).value
-        return lacks_acls or (config.connect_enabled and not store.connect.active_root().value)
+        return lacks_acls or (config.connect.enabled and not store.connect.active_root().value)
 
     def _problems(
         self, request: PromoteRequest, server: Destination, facts: ServerFacts
@@ -216,7 +216,7 @@ class Planner:
         )
         if facts.primary != primary and not request.force:
             yield f"has {facts.primary} as its primary, not {primary}: correct its primary_datacenter"
-        if (facts.acls, facts.connect) != (config.acl.enabled, config.connect_enabled):
+        if (facts.acls, facts.connect) != (config.acl.enabled, config.connect.enabled):
             yield f"needs the acl.enabled and connect.enabled of the leader of {self._context.datacenter}"
         if (
             facts.acls
@@ -227,7 +227,7 @@ class Planner:
             yield "would lose tokens: set acl.enable_token_replication = true there, and restart it"
         if not facts.can_store and not facts.consul_agents:
             yield "has a Raft peer that gossip does not know: start it, or use `operator raft remove-peer`"
-        if config.agent_ca and server.datacenter == target and not facts.can_sign:
+        if config.agent_ca.enabled and server.datacenter == target and not facts.can_sign:
             yield "has no key of the agents' CA: check `proconsul tls ca status`, or promote another one"
         if facts.token_problem:
             yield (

@@ -109,7 +109,7 @@ class _Removals:
             return Removal(
                 f"{target[:64]!r} was not removed. Removed datacenters: {_listed(roles.removed)}"
             )
-        if self._context.config.agent_ca:
+        if self._context.config.agent_ca.enabled:
             return Removal(
                 f"the tokens and the signer of {target} are revoked: admit it with"
                 f" `proconsul federation invite {target}`"

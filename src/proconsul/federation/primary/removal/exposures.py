@@ -11,19 +11,19 @@ from proconsul.server.context import ServerContext
 def exposures(context: ServerContext) -> Iterator[Exposure]:
     """Yields them in the order in which to close them, so that no old secret reveals a new one."""
     config = context.config
-    if not config.mesh_gateway_federation:
+    if not config.federates_through_gateways:
         yield Exposure(
             "A route to the servers. Gossip without gateways has no certificates and could reveal a new"
             " key, so first block its addresses at the ports 8300 and 8302."
         )
-        if not config.tls.verify_incoming:
+        if not config.rpc_tls.verify_incoming:
             yield Exposure("Access to RPC, because servers without verify_incoming accept anybody.")
-    if config.agent_ca:
+    if config.agent_ca.enabled:
         yield Exposure(
             "A signing key of the agents' CA, which can make certificates for any datacenter.",
             ("proconsul tls ca rotate",),
         )
-    elif config.tls.has_ca:
+    elif config.rpc_tls.has_ca:
         yield Exposure(
             "The key of your agents' CA, if you copied it there, and any certificate that names no"
             " datacenter or a remaining one. In these cases, replace the CA (docs/how-to/operating.md)."
@@ -48,7 +48,7 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
                 "proconsul keyring -remove OLD_KEY",
             ),
         )
-    if context.config.connect_enabled:
+    if context.config.connect.enabled:
         yield Exposure(
             "A signing key of the mesh's CA, which can make identities for any datacenter. Replace the"
             " root in the primary. The old one stays trusted for twice the LeafCertTTL.",

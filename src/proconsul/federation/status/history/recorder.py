@@ -48,7 +48,7 @@ class Recorder:
     ) -> None:
         self._context, self._network, self._routes = context, network, routes
         self._here, self._node = context.datacenter, context.config.identity.node_name
-        self._file = HistoryFile(context.config.data_dir, "events.json", Saved)
+        self._file = HistoryFile(context.config.state_dir, "events.json", Saved)
         self._clock = asyncio.get_running_loop().time
         self._changes: list[h.Change] = []
         self._states: dict[h.Track, tuple[str, str] | None] = {}

@@ -65,7 +65,7 @@ class ServiceNames:
     ) -> None:
         self._context, self._router, self._routes = context, router, routes
         self._call, self._recorder = exchange.call, recorder
-        self._file = HistoryFile(context.config.data_dir, "services.json", dict[str, NameList])
+        self._file = HistoryFile(context.config.state_dir, "services.json", dict[str, NameList])
         self._clock = asyncio.get_running_loop().time
         self._own_list, self._own_index = NameList(), 0
         self._fresh_until: dict[str, float] = {}

@@ -36,7 +36,7 @@ def with_acls(handler: AsyncHandler) -> AsyncHandler:
     """Returns a handler that answers 401 while ACLs are disabled."""
 
     async def guarded(api: HttpApi, req: ApiRequest) -> Response:
-        if not api.config.acls_enabled:
+        if not api.config.acl.enabled:
             return text_response(401, AclDisabledError.MESSAGE)
         return await handler(api, req)
 

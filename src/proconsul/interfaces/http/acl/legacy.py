@@ -98,12 +98,12 @@ def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
 
 
 def _primary(api: HttpApi) -> dict[str, str]:
-    return {"datacenter": api.config.primary_datacenter()}
+    return {"datacenter": api.config.identity.primary_datacenter}
 
 
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/token/:kind"""
-    if not api.config.acls_enabled:
+    if not api.config.acl.enabled:
         return text_response(401, AclDisabledError.MESSAGE)
     (await api.agent.access.authorizer(api.token(req))).require("agent:write", api.config.node_name)
     with decode_errors("Request decode failed"):

@@ -35,7 +35,7 @@ async def permissions(api: HttpApi, req: ApiRequest) -> Response:
     token = await (_other_token(api, accessor, options) if accessor else _own_token(api, options))
     policies = await _policies(api, token, options, is_own=not accessor)
     tried = ACLAuthorizationRequest(req.first("resource"), req.first("name"), req.first("access"))
-    allows = api.config.default_policy_allows
+    allows = api.config.acl.default_policy != "deny"
     try:
         rules, trial = await compute(
             partial(effective_permissions, policies, tried, default_allow=allows)

@@ -113,8 +113,8 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
     view = json_view(out.token) | {
         "ExpandedPolicies": Rows(policies, json_view),
         "ExpandedRoles": Rows(roles, json_view),
-        "AgentACLDefaultPolicy": "allow" if api.config.default_policy_allows else "deny",
-        "AgentACLDownPolicy": api.config.down_policy,
+        "AgentACLDefaultPolicy": "allow" if api.config.acl.default_policy != "deny" else "deny",
+        "AgentACLDownPolicy": api.config.acl.down_policy,
         "ResolvedByAgent": api.config.node_name,
     }
     return api.json(req, view, api.meta(out))

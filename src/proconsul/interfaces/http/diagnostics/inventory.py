@@ -86,9 +86,9 @@ async def certificates(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/certificates"""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
     client = InventoryClient(api.agent.rpc, api.token(req))
-    with_tokens = api.config.acls_enabled and authorizer.acl_read()
+    with_tokens = api.config.acl.enabled and authorizer.acl_read()
     found = await client.everywhere(partial(expiring.collect, client, with_tokens=with_tokens))
-    if api.config.acls_enabled and not with_tokens:
+    if api.config.acl.enabled and not with_tokens:
         client.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
     report = await compute(expiring.report, found, primary, client.gaps, datetime.now(UTC))
