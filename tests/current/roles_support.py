@@ -39,7 +39,7 @@ class Datacenter:
         self.clients = {name: self._client(name) for name in PROGRAMS}
         """By their program, which is also their node's name."""
         for name, client in self.clients.items():
-            until(lambda: call_json(client, "GET", f"/v1/catalog/node/{name}")["Node"]["Meta"])  # noqa: B023 - it is called at once
+            until(lambda: call_json(client, "GET", f"/v1/catalog/node/{name}")["Node"]["Meta"])  # noqa: B023 - it is called immediately
 
     def put(self, path: str, body: Any = None) -> Any:
         return call_json(self.server, "PUT", f"/v1/{path}", body)

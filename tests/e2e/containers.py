@@ -31,7 +31,7 @@ def image(tmp_path_factory: pytest.TempPathFactory, packages: Path) -> str:
 
 
 def process(environment: Mapping[str, str], user: str = "") -> list[str]:
-    """Returns the words that give a command its environment and user."""
+    """Returns the arguments that give a command its environment and user."""
     switch = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"] if user else []
     return [*switch, "env", *(f"{name}={value}" for name, value in environment.items())]
 

@@ -47,8 +47,11 @@ def config_entries_and_intentions_reach_all(world: World) -> None:
         made = json.loads(world.api(writer).post("/v1/connect/intentions", intention))["ID"]
         path = f"/v1/connect/intentions/{made}"
         everywhere(world, _field("Action", path), "deny", path)
-        path, asked = "/v1/connect/intentions/check", {"source": "web", "destination": f"s{number}"}
-        everywhere(world, _field("Allowed", path, **asked), False, path)
+        path, requested = (
+            "/v1/connect/intentions/check",
+            {"source": "web", "destination": f"s{number}"},
+        )
+        everywhere(world, _field("Allowed", path, **requested), False, path)
 
 
 def acls_are_ready(world: World) -> None:
@@ -62,7 +65,7 @@ def acls_are_ready(world: World) -> None:
     settles(nobody_is_legacy)
 
 
-def _may(world: World, here: Host, there: Host, key: str, token: str) -> bool:
+def _authorizer(world: World, here: Host, there: Host, key: str, token: str) -> bool:
     """Whether the token may write a key of another datacenter."""
     try:
         world.api(here, token=token).kv_put(key, "x", dc=there.datacenter.name)
@@ -82,12 +85,14 @@ def acls_reach_all_and_hold(world: World) -> None:
         api.put("/v1/acl/token", {"SecretID": secret, "Roles": [{"Name": f"r{number}"}]})
         for here, there in pairs(world):
             until(partial(_permitted, world, here, there, key, secret), "the token", WAIT_TIMEOUT_S)
-            assert not until(partial(_may, world, here, there, "other", secret), "an answer")
-            assert not until(partial(_may, world, here, there, key, ""), "an answer"), "anonymous"
+            assert not until(partial(_authorizer, world, here, there, "other", secret), "an answer")
+            assert not until(partial(_authorizer, world, here, there, key, ""), "an answer"), (
+                "anonymous"
+            )
 
 
 def _permitted(world: World, here: Host, there: Host, key: str, token: str) -> None:
-    if not _may(world, here, there, key, token):
+    if not _authorizer(world, here, there, key, token):
         raise Missing(f"{here.label} may not write in {there.label}")
 
 

@@ -167,7 +167,7 @@ def status_command(world: World, host: Host, *flags: str) -> tuple[int, str]:
 
 
 def status_shows(world: World, host: Host, code: int, *words: str) -> None:
-    """Waits until `federation status` ends with this exit status and prints these words."""
+    """Waits until `federation status` ends with this exit status and prints these messages."""
     flags = [f"-token={world.spec.acl.master}"] if world.spec.acl else []
 
     def status_is_right() -> None:

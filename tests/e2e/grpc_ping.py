@@ -1,6 +1,6 @@
 """A gRPC service that echoes, and its client: `grpc_ping.py serve|ping PORT`.
 
-With `serve PORT NAME`, it answers with that name instead.
+With `serve PORT NAME`, it responds with that name instead.
 """
 
 from __future__ import annotations

@@ -21,9 +21,9 @@ def managed_spec(datacenters: int, servers: int, ttl: str = "720h", **more: obje
     )
 
 
-def tls_command(world: World, host: Host, *words: str) -> tuple[int, str]:
+def tls_command(world: World, host: Host, *arguments: str) -> tuple[int, str]:
     assert world.spec.acl is not None
-    return command(world, host, "tls", *words, f"-token={world.spec.acl.master}")
+    return command(world, host, "tls", *arguments, f"-token={world.spec.acl.master}")
 
 
 def bundles(world: World) -> set[str]:

@@ -76,7 +76,7 @@ class Services:
         except OSError as error:
             return repr(error)
 
-    def are_answered_by(self, label: str) -> None:
+    def are_served_by(self, label: str) -> None:
         """Waits until these instances answer three calls in a row on every route."""
 
         def wait(route: tuple[str, str]) -> None:
@@ -92,7 +92,7 @@ class Services:
         becomes(
             lambda: [row for dc in names for row in api.get("/v1/health/state/critical", dc=dc)], []
         )
-        self.are_answered_by("home")
+        self.are_served_by("home")
 
     def programs(self, kind: str) -> list[Process]:
         """Returns all `servers`, `clients` or `envoys`."""
@@ -135,8 +135,8 @@ class Services:
     def follow_the_catalog(self) -> None:
         """Checks that changes reach the proxies, which could also work with an old configuration."""
         with self.maintenance(self.home):
-            self.are_answered_by("spare")
-        self.are_answered_by("home")
+            self.are_served_by("spare")
+        self.are_served_by("home")
 
 
 @contextlib.contextmanager

@@ -38,7 +38,7 @@ node_prefix "" { policy = "read" }
 
 
 class Application:
-    """Answers with its name, by HTTP/1.1 at one port and by gRPC at another."""
+    """Responds with its name, by HTTP/1.1 at one port and by gRPC at another."""
 
     def __init__(self, stack: ExitStack, name: bytes) -> None:
         class Handler(BaseHTTPRequestHandler):

@@ -64,7 +64,7 @@ class Load:
         async with asyncio.TaskGroup() as group:
             work = [self._beat(group), *(self._client(f"c{n}") for n in range(CLIENTS))]
             work += [self._keep_busy(host) for host in self.world.clients()[:1] * 2]
-            tasks = [group.create_task(one) for one in work]
+            tasks = [group.create_task(task) for task in work]
             yield
             for task in tasks:
                 task.cancel()
@@ -80,10 +80,10 @@ class Load:
         while True:
             servers = [h for h in self.world.servers() if self.world.agent(h).running]
             try:
-                said = {await self._leader_at(host) for host in servers}
-                leader = next((host for host in servers if said == {f"{host.lan}:8300"}), None)
+                leaders = {await self._leader_at(host) for host in servers}
+                leader = next((host for host in servers if leaders == {f"{host.lan}:8300"}), None)
                 if leader is None:
-                    raise OSError(f"they speak of {said}")
+                    raise OSError(f"they speak of {leaders}")
                 for host in servers:
                     if host.software is Software.PROCONSUL:
                         await self._read(host, "settled")

@@ -119,8 +119,8 @@ class CallingMesh(Mesh):
 def promote(world: World, datacenter: str, *flags: str) -> None:
     """Runs the command on a client agent of the datacenter."""
     assert world.spec.acl is not None
-    words = ("federation", "promote", f"-token={world.spec.acl.master}", *flags, datacenter)
-    status, output = command(world, world.gateways(datacenter)[0], *words)
+    arguments = ("federation", "promote", f"-token={world.spec.acl.master}", *flags, datacenter)
+    status, output = command(world, world.gateways(datacenter)[0], *arguments)
     assert status == 0, output
 
 

@@ -38,7 +38,9 @@ def test_both_sides_name_the_gossip_key_of_a_datacenter_that_never_joined(worlds
             status_shows(world, server, 1, "(gossip-key)", "on every agent of dc2")
 
 
-def test_one_secondary_tells_dead_servers_of_another_from_a_dead_gateway(worlds: Worlds) -> None:
+def test_one_secondary_distinguishes_dead_servers_of_another_from_a_dead_gateway(
+    worlds: Worlds,
+) -> None:
     with worlds(world_spec(3)) as world:
         assert isinstance(world.network, NetnsNetwork)
         world.network.close_firewall()
@@ -51,7 +53,7 @@ def test_one_secondary_tells_dead_servers_of_another_from_a_dead_gateway(worlds:
 
 def _says(site: Site, source: str, *words: str) -> None:
     @settles
-    def the_words_are_printed() -> None:
+    def the_messages_are_printed() -> None:
         done = site.run(site.world.host("dc1-c1"), f"proconsul mesh why {source} api")
         assert all(word in done.stdout for word in words), done.stdout
 

@@ -29,11 +29,11 @@ def store(world: World, megabytes: int) -> None:
         world.api(world.servers("dc1")[0]).kv_put(f"large/{number}", "x" * 500_000)
 
 
-def logged(world: World, *words: str) -> set[str]:
+def logged(world: World, *arguments: str) -> set[str]:
     lines = (
         line for host in world.servers() for line in world.agent(host).log.read_text().splitlines()
     )
-    return {line for line in lines if any(word in line.lower() for word in words)}
+    return {line for line in lines if any(word in line.lower() for word in arguments)}
 
 
 def test_loss_a_full_link_and_a_busy_server_raise_no_alarm(worlds: Worlds) -> None:
@@ -72,7 +72,7 @@ def test_gossip_suspects_nobody_when_all_connections_are_forgotten(worlds: World
             assert counter(world, host, "consul.federation.packet_conn.replaced")
 
 
-def test_consul_fills_a_grown_window_and_answers_on_a_replacement(worlds: Worlds) -> None:
+def test_consul_fills_a_grown_window_and_responds_on_a_replacement(worlds: Worlds) -> None:
     datacenters = DatacenterSpec("dc1", software=Software.CONSUL), DatacenterSpec("dc2")
     network = NetnsNetwork()
     with worlds(WorldSpec(datacenters, wan=WanLink(0.16)), network) as world:

@@ -63,8 +63,8 @@ def _start(host: Machine, image: str, state: Path, service: dict[str, Any], stor
 
 
 def _enter(state: Path, service: dict[str, Any]) -> str:
-    words = process(service.get("environment", {}), service["user"])
-    return f"nsenter --mount --pid --target $(cat {state}/pid) {shlex.join(words)}"
+    arguments = process(service.get("environment", {}), service["user"])
+    return f"nsenter --mount --pid --target $(cat {state}/pid) {shlex.join(arguments)}"
 
 
 def test_the_wheel_is_installed_with_locked_versions(tmp_path: Path, packages: Path) -> None:

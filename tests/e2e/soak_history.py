@@ -70,7 +70,7 @@ def test_a_dead_gateway_is_one_cause_from_every_side(world: World, datacenter: s
     for node in ("dc1-s1", "dc2-s1", "dc3-s1"):
 
         @settles
-        def it_is_said_once(node: str = node) -> None:
+        def it_is_logged_once(node: str = node) -> None:
             _, text = command(world, world.host(node), "federation", "status")
             assert text.count("what to do") == text.count("Cause: ") == 1, text
             print(text)

@@ -69,8 +69,8 @@ def _traffic(
     stopped = threading.Event()
 
     def call(route: tuple[str, str]) -> None:
-        began, answer = time.monotonic(), services.call(*route)
-        calls[route].append(Call(began, time.monotonic(), answer))
+        began, response = time.monotonic(), services.call(*route)
+        calls[route].append(Call(began, time.monotonic(), response))
 
     def keep_calling() -> None:
         while not stopped.wait(interval_s):
@@ -94,8 +94,10 @@ def _slowest_s(calls: list[Call]) -> float:
     return max(call.ended - call.began for call in calls if call.answer == "spare")
 
 
-def _first(calls: list[Call], answer: str, since: float) -> float:
-    return min(call.ended for call in calls if call.answer == answer and call.ended > since) - since
+def _first(calls: list[Call], response: str, since: float) -> float:
+    return (
+        min(call.ended for call in calls if call.answer == response and call.ended > since) - since
+    )
 
 
 @pytest.mark.parametrize(
@@ -144,15 +146,15 @@ def test_datacenters_are_tried_in_the_order_of_the_resolver(services: Services) 
         changes.callback(services.fail_over_to, "dc3")
         with services.maintenance(services.home):
             with services.maintenance(services.spare):
-                services.are_answered_by("last")
-            services.are_answered_by("spare")
-        services.are_answered_by("home")
+                services.are_served_by("last")
+            services.are_served_by("spare")
+        services.are_served_by("home")
         with _traffic(services) as by_route, dead_gateway(services):
-            services.are_answered_by("spare")
+            services.are_served_by("spare")
             failed = time.monotonic()
             with killed(services.world.envoy(services.world.host("dc3-g1"))):
-                services.are_answered_by("last")
-            services.are_answered_by("spare")
+                services.are_served_by("last")
+            services.are_served_by("spare")
     for route, calls in by_route.items():
         first_s = min(call.ended for call in calls if call.answer == "last") - failed
         print(f"[measured] second failover, {' '.join(route)}: {first_s:.2f} s")
@@ -162,7 +164,7 @@ def test_datacenters_are_tried_in_the_order_of_the_resolver(services: Services) 
 def test_no_call_is_lost_when_the_catalog_confirms_a_failover(services: Services) -> None:
     """Envoy gets new clusters then, and applies them one after the other."""
     with dead_instances(services):
-        services.are_answered_by("spare")
+        services.are_served_by("spare")
         # 200 calls a second. Twice as many saturate two cores, and Envoy then ejects too late.
         with _traffic(services, interval_s=len(services.routes) / 200) as by_route:
             for _ in range(20):
@@ -194,6 +196,6 @@ def test_no_call_is_lost_while_agents_die_and_return(
 def test_programs_restart_in_every_order(services: Services, order: tuple[str, ...]) -> None:
     services.restart(order)
     started = time.monotonic()
-    services.are_answered_by("home")
+    services.are_served_by("home")
     print(f"[measured] restart of {', '.join(order)}: home {time.monotonic() - started:.1f} s")
     services.follow_the_catalog()

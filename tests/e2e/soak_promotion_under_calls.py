@@ -170,8 +170,8 @@ def test_removing_the_lost_primary_ends_the_wait_for_it(worlds: Worlds) -> None:
             promote(world, "dc2", "-force")
         # A removal closes open connections on purpose.
         with mesh.losing_no_call(mesh.routes("dc2", "dc3"), holding=False):
-            words = ("federation", "remove", f"-token={acl.master}", "dc1")
-            status, output = command(world, world.host("dc2-g1"), *words)
+            arguments = ("federation", "remove", f"-token={acl.master}", "dc1")
+            status, output = command(world, world.host("dc2-g1"), *arguments)
             assert status == 0, output
             all_follow(mesh, "dc2", "dc2", "dc3")
 

@@ -41,11 +41,11 @@ def test_a_new_leader_finishes_the_removal_and_the_secrets_can_be_rotated(
         with pytest.raises(ApiError):
             world.api(world.servers("dc3")[0], 60).get("/v1/status/leader", dc="dc1")
         key = command(world, operator, "keygen")[1].strip()
-        for words in (
+        for arguments in (
             ("tls", "ca", "rotate"),
             ("keyring", "-install", key),
             ("keyring", "-use", key),
         ):
-            code, output = command(world, operator, *words)
+            code, output = command(world, operator, *arguments)
             assert code == 0, output
         settles(is_forgotten)

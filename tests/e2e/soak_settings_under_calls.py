@@ -114,12 +114,12 @@ def case(calls: Calls) -> Iterator[Case]:
         yield case
 
 
-def test_the_local_request_timeout_ends_a_call(calls: Calls, case: Case) -> None:
+def test_the_local_request_timeout_aborts_a_call(calls: Calls, case: Case) -> None:
     case.configure("service-defaults", "api", Protocol="http", LocalRequestTimeoutMs=500)
     becomes(lambda: calls.get(first="hang")[::2], (504, b"upstream request timeout"))
 
 
-def test_the_local_idle_timeout_ends_a_call(calls: Calls, case: Case) -> None:
+def test_the_local_idle_timeout_aborts_a_call(calls: Calls, case: Case) -> None:
     case.callback(case.mesh.configure, "proxy-defaults", "global", **HTTP)
     config = {"protocol": "http", "local_idle_timeout_ms": 500}
     case.mesh.configure("proxy-defaults", "global", Config=config)
@@ -212,7 +212,7 @@ def test_least_request_avoids_the_busy_instance(calls: Calls, case: Case) -> Non
 
 
 @pytest.mark.parametrize(("policy", "repeats"), [("random", True), ("round_robin", False)])
-def test_only_round_robin_takes_turns(calls: Calls, case: Case, policy: str, repeats: bool) -> None:
+def test_only_round_robin_rotates(calls: Calls, case: Case, policy: str, repeats: bool) -> None:
     def has_repeats() -> bool:
         with case.connect(calls.ports["web"]) as connection:
             names = []
@@ -220,7 +220,7 @@ def test_only_round_robin_takes_turns(calls: Calls, case: Case, policy: str, rep
                 connection.sendall(b"GET /turn HTTP/1.1\r\nHost: a\r\n\r\n")
                 connection.recv(4096)
                 names.append(_arrived["/turn"])
-        return sum(one == other for one, other in pairwise(names)) > 3
+        return sum(server == other for server, other in pairwise(names)) > 3
 
     case.configure("service-resolver", "api", LoadBalancer={"Policy": policy})
     becomes(has_repeats, repeats)

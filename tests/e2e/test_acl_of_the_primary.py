@@ -48,14 +48,14 @@ def _restart_with(world: World, token: str) -> None:
 
 
 def _denied(world: World, *words: str) -> dict[str, Any]:
-    """The row of dc1 as the secondary's server sees it, once it tells of all these words."""
+    """The row of dc1 as the secondary's server sees it, once it tells of all these messages."""
     row = failing_row(world, world.host("dc2-s1"), "dc1")
     if row.get("Hop") != "ACL" or row["Cause"] != "acl":
         raise Missing(f"{row.get('Hop')}: {row.get('Cause')}: {row.get('Reason')}")
-    told = f"{row['Reason']} | {row['Remedy']}"
-    if missing := [word for word in words if word not in told]:
-        raise Missing(f"{missing} in {told}")
-    print(f"[reason] {told}")
+    reported = f"{row['Reason']} | {row['Remedy']}"
+    if missing := [word for word in words if word not in reported]:
+        raise Missing(f"{missing} in {reported}")
+    print(f"[reason] {reported}")
     return row
 
 
@@ -67,7 +67,7 @@ def _token(api: Api, right: str) -> str:
     return str(made["SecretID"])
 
 
-def test_the_missing_right_is_named_until_there_is_none(world: World) -> None:
+def test_the_missing_permission_is_named_until_there_is_none(world: World) -> None:
     measured(
         "without a token",
         lambda: _denied(

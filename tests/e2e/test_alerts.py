@@ -145,7 +145,7 @@ def test_nothing_fires_in_a_healthy_idle_federation_and_all_metrics_exist(
     "certificate", ["agent_tls_cert", "mesh_active_root_ca", "mesh_active_signing_ca"]
 )
 @pytest.mark.parametrize("host", ["", "host_"])
-def test_a_certificate_that_ends_within_two_weeks_is_told(
+def test_a_certificate_that_expires_within_two_weeks_is_reported(
     host: str, certificate: str, tmp_path: Path
 ) -> None:
     day_s = 86400
@@ -156,8 +156,8 @@ def test_a_certificate_that_ends_within_two_weeks_is_told(
     }
     for server in ("s1", "s2"):
         series[f'consul_{host}server_isLeader{{instance="{server}"}}'] = ["0"] * SCRAPES
-    told = _alerts(series, tmp_path)
-    assert re.findall(r'alertname="(\w+)", instance="(\w+)"', told) == [
+    reported = _alerts(series, tmp_path)
+    assert re.findall(r'alertname="(\w+)", instance="(\w+)"', reported) == [
         ("ConsulCertificateEndsSoon", "s1")
     ]
 
@@ -194,16 +194,16 @@ def test_a_failing_audit_log_and_lost_events_are_reported(host: str, tmp_path: P
     assert sorted(fired) == [("ConsulAuditEventsLost", "bad"), ("ConsulAuditLogFails", "bad")]
 
 
-def test_a_lost_primary_is_told(world: World, tmp_path: Path) -> None:
+def test_a_lost_primary_is_reported(world: World, tmp_path: Path) -> None:
     for server in world.servers("dc1"):
         world.agent(server).kill()
 
     def alert_fires() -> None:
         series = _scraped(world)
         for measured in (series, _without_host(series)):
-            told = _alerts(measured, tmp_path)
-            assert re.search('alertname="ConsulReplicationFails", instance="dc2-s[123]"', told), (
-                told
-            )
+            reported = _alerts(measured, tmp_path)
+            assert re.search(
+                'alertname="ConsulReplicationFails", instance="dc2-s[123]"', reported
+            ), reported
 
     settles(alert_fires)

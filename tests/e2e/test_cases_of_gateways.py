@@ -93,7 +93,7 @@ def test_case_ingress_gateway_multiple_services(case: Case) -> None:
 
 
 def test_case_ingress_gateway_tls(case: Case) -> None:
-    def answers_https(host: str, port: int) -> None:
+    def serves_https(host: str, port: int) -> None:
         context = case.tls_context()
         client = Api(lambda _: context.wrap_socket(case.connect(port), server_hostname=host))
         assert_served_by(client, case.s1, Host=f"{host}:{port}")
@@ -105,9 +105,9 @@ def test_case_ingress_gateway_tls(case: Case) -> None:
     ]
     _ingress(case, listeners, case.service(case.s1), TLS={"Enabled": True})
     becomes(lambda: "*.ingress.consul" in case.certified_names(9998), True)
-    answers_https(f"{case.s1}.ingress.consul", 9998)
+    serves_https(f"{case.s1}.ingress.consul", 9998)
     becomes(lambda: "test.example.com" in case.certified_names(9999), True)
-    answers_https("test.example.com", 9999)
+    serves_https("test.example.com", 9999)
 
 
 def _terminates(case: Case, cluster: str, instance: str) -> EnvoyAdmin:

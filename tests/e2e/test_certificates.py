@@ -95,7 +95,7 @@ def test_refused_with_the_reason(world: World, what: str, cause: str, words: str
         assert status == 500
 
 
-def test_whole_again_with_a_right_certificate(world: World) -> None:
+def test_the_federation_recovers_with_a_valid_certificate(world: World) -> None:
     there = world.host("dc2-s1")
     world.agent(there).kill()
     world.pki.replace(there, _pair(world, "right"))

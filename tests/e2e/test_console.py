@@ -294,7 +294,7 @@ def test_a_dialog_does_not_overwrite_a_change_made_meanwhile(
     console.shows("Saved")
 
 
-def test_a_token_with_few_permissions_is_told_which_it_lacks(
+def test_a_token_with_few_permissions_learns_which_it_lacks(
     browser: Browser, world: World, api: Api
 ) -> None:
     secret = token_with(api, "banner", 'key "shop/banner" { policy = "read" }')

@@ -25,7 +25,7 @@ def _namespaces_of(pid: int) -> list[str]:
     ]
 
 
-def test_stays_up_publishes_http_and_ends_on_interrupt(tmp_path: Path) -> None:
+def test_stays_up_publishes_http_and_stops_on_interrupt(tmp_path: Path) -> None:
     peers.namespaces()
     peers.envoy()
     process = subprocess.Popen(
@@ -69,7 +69,7 @@ def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:
     assert not agents_in(tmp_path)
 
 
-def test_what_a_killed_world_leaves_the_next_one_removes(tmp_path: Path) -> None:
+def test_the_next_world_removes_the_leftovers_of_a_killed_one(tmp_path: Path) -> None:
     peers.namespaces()
     process = subprocess.Popen(
         [*_DEV, "-netns", "-dir", str(tmp_path)], stdout=subprocess.PIPE, text=True

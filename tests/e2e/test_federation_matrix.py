@@ -175,8 +175,8 @@ def test_a_blocking_query_sees_a_gateway_die(fragile: World) -> None:
 
     @settles
     def the_commands_explain_it() -> None:
-        for words in (["matrix"], ["test", "dc1", "dc2"]):
+        for arguments in (["matrix"], ["test", "dc1", "dc2"]):
             host = world.host("dc1-g1")
-            status, text = command(world, host, "federation", *words)
+            status, text = command(world, host, "federation", *arguments)
             assert status == 1
             assert "remote-gateway-unreachable" in text

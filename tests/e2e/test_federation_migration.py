@@ -85,7 +85,7 @@ class Application(threading.Thread):
 def _votes(world: World, server: Host) -> None:
     """Raises Missing."""
     raft = world.api(server, 2.0).get("/v1/operator/raft/configuration")["Servers"]
-    voters = {one["Node"] for one in raft if one["Voter"]}
+    voters = {server["Node"] for server in raft if server["Voter"]}
     here = {host.name for host in world.servers(server.datacenter.name)}
     if voters != here:
         raise Missing(f"of {sorted(here)} vote {sorted(voters)}")

@@ -18,8 +18,8 @@ def test_the_former_primary_is_fenced_and_reports_what_it_accepted(worlds: World
     with worlds(world_spec(2, acl=acl, agent_config={"ui": True})) as world:
         old, new, client = map(world.host, ("dc1-s1", "dc2-s1", "dc2-g1"))
 
-        def federation(*words: str, code: int = 0) -> str:
-            found, text = command(world, client, "federation", *words, f"-token={acl.master}")
+        def federation(*arguments: str, code: int = 0) -> str:
+            found, text = command(world, client, "federation", *arguments, f"-token={acl.master}")
             assert found == code, text
             print(text)
             return text

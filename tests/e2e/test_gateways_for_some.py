@@ -38,11 +38,13 @@ def world(worlds: Worlds) -> Iterator[World]:
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
-def test_what_all_share(world: World, check: Callable[[World], None]) -> None:
+def test_the_checks_common_to_all_deployments_pass(
+    world: World, check: Callable[[World], None]
+) -> None:
     check(world)
 
 
-def test_gateways_carry_what_is_for_those_who_have_them(world: World) -> None:
+def test_gateways_carry_what_is_for_datacenters_that_have_them(world: World) -> None:
     for here, there in (("dc1", "dc2"), ("dc2", "dc1")):
         server, dial = world.servers(here)[0], "consul.federation.gateway.dial"
         assert counter(world, server, dial, {"datacenter": there}) > 0

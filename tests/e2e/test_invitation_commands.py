@@ -44,13 +44,15 @@ def test_invitations_through_the_life_of_a_federation(worlds: Worlds) -> None:
         )
         gateways_pass(world)
 
-        def federation(*words: str, code: int = 0) -> str:
-            found, text = command(world, client, "federation", *words, f"-token={acl.master}")
+        def federation(*arguments: str, code: int = 0) -> str:
+            found, text = command(world, client, "federation", *arguments, f"-token={acl.master}")
             assert found == code, text
             return text
 
-        def invite(*words: str) -> InvitationLine:
-            (text,) = [word for word in federation("invite", *words).split() if LINE_PREFIX in word]
+        def invite(*arguments: str) -> InvitationLine:
+            (text,) = [
+                word for word in federation("invite", *arguments).split() if LINE_PREFIX in word
+            ]
             secrets.append((line := InvitationLine.parse(text)).secret)
             return line
 

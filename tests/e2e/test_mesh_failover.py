@@ -43,11 +43,11 @@ def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services
     """The proxies keep their last state. This test is the first, so that no earlier failure is part of it."""
     services.follow_the_catalog()
     with dead_servers(services):
-        services.are_answered_by("home")
+        services.are_served_by("home")
         with killed(*services.programs("servers"), *services.programs("clients")):
-            services.are_answered_by("home")
+            services.are_served_by("home")
             with dead_instances(services):
-                services.are_answered_by("spare")
+                services.are_served_by("spare")
     services.are_whole()
     services.follow_the_catalog()
 
@@ -59,8 +59,8 @@ def test_calls_fail_over_and_go_home(
     services: Services, failure: Callable[[Services], Failure]
 ) -> None:
     with failure(services):
-        services.are_answered_by("spare")
-    services.are_answered_by("home")
+        services.are_served_by("spare")
+    services.are_served_by("home")
 
 
 def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
@@ -71,8 +71,8 @@ def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
             changes.enter_context(services.maintenance(services.home))
             for instance in services.start("new-home", "dc2") + services.start("new-spare", "dc1"):
                 changes.callback(services.mesh.remove, instance)
-            services.are_answered_by("new-spare")
-        services.are_answered_by("new-home")
+            services.are_served_by("new-spare")
+        services.are_served_by("new-home")
 
 
 def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
@@ -83,12 +83,12 @@ def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
         for process in (agent, *(caller.envoy for caller in services.callers.values())):
             process.kill()
             process.start()
-        services.are_answered_by("spare")
-    services.are_answered_by("home")
+        services.are_served_by("spare")
+    services.are_served_by("home")
 
 
 @pytest.mark.parametrize("order", ["envoys clients servers", "servers envoys clients"])
 def test_programs_restart_in_any_order(services: Services, order: str) -> None:
     services.restart(order.split())
-    services.are_answered_by("home")
+    services.are_served_by("home")
     services.follow_the_catalog()

@@ -56,8 +56,8 @@ def test_the_verdict_agrees_with_real_calls(worlds: Worlds) -> None:
         web.reaches("api", "local")
 
         def explained() -> str:
-            words = ("mesh", "why", "web", "api", "-format=json", f"-token={acl.master}")
-            status, text = command(world, here, *words)
+            arguments = ("mesh", "why", "web", "api", "-format=json", f"-token={acl.master}")
+            status, text = command(world, here, *arguments)
             if status:
                 raise Missing(text)
             return text

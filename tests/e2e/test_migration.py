@@ -77,13 +77,13 @@ class Outcome:
     def errors(self) -> Counter[str]:
         """By their text."""
         found: Counter[str] = Counter()
-        for one in self.seen.values():
-            for text, count in one.errors.items():
+        for item in self.seen.values():
+            for text, count in item.errors.items():
                 found[_meaning(text)] += count
         return found
 
     def gap_s_max(self) -> float:
-        return max(one.gap_s_max for one in self.seen.values())
+        return max(item.gap_s_max for item in self.seen.values())
 
 
 def _meaning(text: str) -> str:
@@ -132,8 +132,8 @@ def _migrate(worlds: Worlds, ways: Sequence[Software]) -> Outcome:
 def _registered(world: World) -> None:
     """Each client's instance of the service passes. Raises Missing."""
     found = world.api(world.servers()[0]).get(f"/v1/health/service/{SERVICE}", passing=1)
-    if {one["Node"]["Node"] for one in found} != {client.name for client in world.clients()}:
-        raise Missing(f"{SERVICE} passes at {[one['Node']['Node'] for one in found]}")
+    if {item["Node"]["Node"] for item in found} != {client.name for client in world.clients()}:
+        raise Missing(f"{SERVICE} passes at {[item['Node']['Node'] for item in found]}")
 
 
 def test_consul_becomes_ours_and_consul_again(worlds: Worlds) -> None:
@@ -144,8 +144,8 @@ def test_consul_becomes_ours_and_consul_again(worlds: Worlds) -> None:
         seen, theirs = ours.result(), yardstick.result()
     for name, outcome in (("ours", seen), ("yardstick", theirs)):
         print(f"[measured] {name}: {json.dumps(outcome.errors(), indent=1)}")
-        for kind, one in outcome.seen.items():
-            print(f"[measured] {name}: {kind}: {one.answered} answers, gap {one.gap_s_max:.1f} s")
+        for kind, item in outcome.seen.items():
+            print(f"[measured] {name}: {kind}: {item.answered} answers, gap {item.gap_s_max:.1f} s")
     only_ours = set(seen.errors()) - set(theirs.errors()) - CONSULS_OWN
     assert [error for error in only_ours if not is_interruption(error)] == []
     if QUIET_MACHINE:

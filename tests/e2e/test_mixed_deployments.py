@@ -107,7 +107,7 @@ class Pure(threading.Thread):
                 self._world = world
                 self._ready.set()
                 self._done.wait()
-        except BaseException as error:  # noqa: BLE001 - whoever waits for it is told
+        except BaseException as error:  # noqa: BLE001 - the waiting caller gets it
             self.failure = error
             self._ready.set()
 
@@ -186,7 +186,9 @@ def test_service_and_federation_status(world: World) -> None:
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
-def test_what_all_share(world: World, check: Callable[[World], None]) -> None:
+def test_the_checks_common_to_all_deployments_pass(
+    world: World, check: Callable[[World], None]
+) -> None:
     check(world)
 
 
@@ -372,8 +374,8 @@ def test_partition_beyond_the_time_to_forget(deployments: Deployments) -> None:
             measured("our servers forgot", partial(_forgotten, world, OURS), FORGOTTEN_S)
             for server in first_servers(world):
                 if not server.is_primary:
-                    told = f"{server.label} tells that it cannot replicate"
-                    measured(told, partial(_replication_fails, world, server), FORGOTTEN_S)
+                    reported = f"{server.label} tells that it cannot replicate"
+                    measured(reported, partial(_replication_fails, world, server), FORGOTTEN_S)
         for world in deployments:
             # Consul suspects nobody if its ping fails in the TLS handshake (`failedRemote` in memberlist).
             # Without an open connection, it may therefore never forget a member. Both states must heal.

@@ -120,9 +120,9 @@ def test_coordinates_cross_in_acks(world: World) -> None:
     names = [f"{s.name}.{s.datacenter.name}" for s in world.servers()]
 
     def check(host: Host) -> None:
-        said = real.command(world, host, THEIRS, "rtt", "-wan", *names)
-        if "rtt:" not in said:
-            raise Missing(said)
+        output = real.command(world, host, THEIRS, "rtt", "-wan", *names)
+        if "rtt:" not in output:
+            raise Missing(output)
         # Both ends have moved away from the origin. Their errors need not shrink if round trips vary.
         maps = world.api(host).get("/v1/coordinate/datacenters")
         places = [node["Coord"]["Vec"] for dc in maps for node in dc["Coordinates"]]
@@ -201,7 +201,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, dict):
         return {k: plain for k, v in value.items() if (plain := _plain(v)) not in ({}, [], None)}
     if isinstance(value, list):
-        return [_plain(one) for one in value]
+        return [_plain(item) for item in value]
     return value
 
 
@@ -254,7 +254,7 @@ def test_the_secondary_adopts_the_trust_domain_and_roots(world: World) -> None:
                 roots = world.api(host).get("/v1/connect/ca/roots", dc=dc)
                 active = [r for r in roots["Roots"] or () if r["ID"] == roots["ActiveRootID"]]
                 seen.append((roots["TrustDomain"], [r["RootCert"].strip() for r in active]))
-        if any(one != seen[0] or not one[1] for one in seen):
+        if any(item != seen[0] or not item[1] for item in seen):
             raise Missing(f"roots differ: {seen}")
 
     until(check, "one trust domain", HEALED_S)

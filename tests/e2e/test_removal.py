@@ -21,8 +21,8 @@ from tests.e2e.role_changes import CallingMesh
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
 
-def run(world: World, *words: str, status: int = 0) -> str:
-    code, output = command(world, world.gateways("dc1")[0], "federation", *words)
+def run(world: World, *arguments: str, status: int = 0) -> str:
+    code, output = command(world, world.gateways("dc1")[0], "federation", *arguments)
     assert code == status, output
     return output
 

@@ -31,7 +31,9 @@ def world(worlds: Worlds, request: pytest.FixtureRequest) -> Iterator[World]:
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
-def test_what_all_share(world: World, check: Callable[[World], None]) -> None:
+def test_the_checks_common_to_all_deployments_pass(
+    world: World, check: Callable[[World], None]
+) -> None:
     check(world)
 
 

@@ -16,7 +16,7 @@ from proconsul.testing import peers, worlds
 PAGE = Path(__file__).parents[2] / "docs" / "how-to/testing.md"
 
 
-def test_its_public_names_and_parameters_stay() -> None:
+def test_the_plugins_public_names_and_parameters_stay() -> None:
     """Programs of others use these. Names may be added, none may go or change its meaning."""
     assert set(worlds.__all__) >= {
         "AclSpec", "Api", "ApiError", "DatacenterSpec", "Host", "LoopbackNetwork", "NetnsNetwork",

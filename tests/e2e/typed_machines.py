@@ -105,8 +105,8 @@ class Machine:
             assert got, f"machine {self.number}: the shell has ended\n{output!r}"
             output += got
         print(f"[{time.monotonic():.2f}] machine {self.number}: {text.strip()[:60]!r}")
-        said, _, status = output.decode().rpartition(end)
-        return said.strip(), int(status)
+        printed, _, status = output.decode().rpartition(end)
+        return printed.strip(), int(status)
 
     def logs(self) -> str:
         paths = sorted(self.directory.glob("**/*.log"))

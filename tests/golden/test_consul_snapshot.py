@@ -1,6 +1,6 @@
-"""A snapshot and HTTP answers captured from one Consul 1.8.7 at one moment.
+"""A snapshot and HTTP responses captured from one Consul 1.8.7 at one moment.
 
-The snapshot (without the CA's private key record) is restored here, and our answers must be byte
+The snapshot (without the CA's private key record) is restored here, and our responses must be byte
 for byte those that Consul gave, with the same X-Consul-Index.
 """
 
@@ -105,7 +105,7 @@ def test_our_snapshot_has_the_same_records() -> None:
     assert _canonical(b"".join(fsm.snapshot())) == _canonical(SNAPSHOT)
 
 
-def _answer(store: Store, path: str) -> tuple[int, object]:
+def _response(store: Store, path: str) -> tuple[int, object]:
     """What the endpoint behind `path` would say: index and JSON-ready value."""
     catalog = store.catalog
     name = path.rsplit("/", 1)[1]
@@ -152,11 +152,11 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     return index, view(rows)
 
 
-def _node_with_all(one: NodeInfo) -> dict[str, Any]:
+def _node_with_all(node: NodeInfo) -> dict[str, Any]:
     """As `/v1/internal/ui/nodes` puts it together."""
-    return json_view(one) | {
-        "Services": [json_view(row, nulls=True) for row in one.services or ()],
-        "Checks": [json_view(row, nulls=True) for row in one.checks or ()],
+    return json_view(node) | {
+        "Services": [json_view(row, nulls=True) for row in node.services or ()],
+        "Checks": [json_view(row, nulls=True) for row in node.checks or ()],
     }
 
 
@@ -168,14 +168,14 @@ def _node_answer(store: Store, name: str, *, listed: bool) -> tuple[int, object]
     index, found, _ = store.catalog.node_services(name)
     if found is None:
         return index, {"Node": None, "Services": None} if listed else None
-    by_id = {key: json_view(one) for key, one in sorted((found.services or {}).items())}
+    by_id = {key: json_view(service) for key, service in sorted((found.services or {}).items())}
     services = (list(by_id.values()) or None) if listed else by_id
     return index, {"Node": found.node and json_view(found.node), "Services": services}
 
 
 @pytest.mark.parametrize("sample", HTTP, ids=lambda sample: str(sample["path"]))
 def test_json_is_byte_for_byte_that_of_consul(store: Store, sample: dict[str, Any]) -> None:
-    index, value = _answer(store, sample["path"])
+    index, value = _response(store, sample["path"])
     assert to_json(value).decode() == sample["body"]
     assert sample["index"] in {None, index}
 

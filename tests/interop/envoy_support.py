@@ -100,7 +100,7 @@ async def running_envoy(proxy_id: str, xds_port: int, folder: Path) -> AsyncIter
     log = folder / f"{proxy_id}.log"
     argv = envoy_argv(envoy_binary(), str(config), ["--concurrency", "1", "-l", "warning"])
     with log.open("wb") as output:
-        process = subprocess.Popen(argv, stdout=output, stderr=output)  # noqa: ASYNC220 - at once
+        process = subprocess.Popen(argv, stdout=output, stderr=output)  # noqa: ASYNC220 - immediately
     try:
         yield EnvoyProcess(process, log, admin)
     finally:

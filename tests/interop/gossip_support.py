@@ -88,10 +88,10 @@ class SerfAgent:
             *self._arguments, *arguments,
         ]  # fmt: skip
         async with process(*command, log=self.directory / f"{self.name}.log") as child:
-            await eventually(self._answers, f"{self.name} answers")
+            await eventually(self._responses, f"{self.name} answers")
             yield child
 
-    async def _answers(self) -> bool:
+    async def _responses(self) -> bool:
         try:
             _, writer = await asyncio.open_connection("127.0.0.1", self.rpc_port)
         except OSError:

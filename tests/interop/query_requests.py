@@ -60,7 +60,7 @@ BAD_TEMPLATES: list[dict[str, Any]] = [
 ]
 """What HIL says of these is its own; only that they are refused is compared."""
 
-ASKED = (
+REQUESTED = (
     "/v1/query/nope", "/v1/query/nope/execute", "/v1/query/nope/explain", "/v1/query//execute",
     "/v1/query/6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b9b9",
     "/v1/query/6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b9b9/execute",

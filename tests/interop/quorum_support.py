@@ -100,8 +100,8 @@ def leader_of(servers: list[AgentProcess]) -> AgentProcess:
     """Waits until all the servers name one of them as their leader, and returns it."""
 
     def named() -> AgentProcess | None:
-        said = {server.leader() for server in servers}
-        return next((server for server in servers if said == {f"{server.address}:8300"}), None)
+        leaders = {server.leader() for server in servers}
+        return next((server for server in servers if leaders == {f"{server.address}:8300"}), None)
 
     return until(named)
 
@@ -139,7 +139,7 @@ def voters(server: AgentProcess) -> set[str]:
     """Names of the voters as a server sees them."""
     configuration = server.get("/v1/operator/raft/configuration?stale")
     # Null for a moment in a server that knows its leader already, but has no entry of it yet
-    return {one["Node"] for one in configuration["Servers"] or () if one["Voter"]}
+    return {server["Node"] for server in configuration["Servers"] or () if server["Voter"]}
 
 
 def write_something(server: AgentProcess, tag: str) -> None:

@@ -173,7 +173,7 @@ def differences(ours: bytes, theirs: bytes, *, is_restored: bool = False) -> lis
 
 
 def exchange(server: AgentProcess, data: bytes) -> tuple[Any, Any]:
-    """Sends a request of Raft or RPC to a server. Returns the two values that it answers with."""
+    """Sends a request of Raft or RPC to a server. Returns the two values that it responds with."""
     with socket.create_connection((server.address, 8300), timeout=60) as connection:
         connection.sendall(data)
         if not server.ours:

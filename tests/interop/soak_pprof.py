@@ -34,7 +34,7 @@ def _top(agent: AgentProcess, profile: str) -> str:
     return table.read_text()
 
 
-def test_the_cpu_profile_names_the_function_that_answers(agent: AgentProcess) -> None:
+def test_the_cpu_profile_names_the_function_that_responds(agent: AgentProcess) -> None:
     table = _top(agent, "profile?seconds=3")
     assert "Type: cpu" in table
     assert "HttpApi." in table

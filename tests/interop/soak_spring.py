@@ -25,7 +25,9 @@ key_prefix "config/" { policy = "read" }
 GREETING = "/v1/kv/config/shop/greeting"
 
 
-def test_it_registers_discovers_and_reads_its_configuration(tmp_path: Path) -> None:
+def test_a_spring_application_registers_discovers_and_reads_its_configuration(
+    tmp_path: Path,
+) -> None:
     home = shutil.copytree(Path(__file__).with_name("spring"), tmp_path / "shop")
     subprocess.run(
         [peers.maven(), "-q", "-B", "compile", "dependency:copy-dependencies"], cwd=home, check=True

@@ -175,7 +175,7 @@ def test_the_agents_own_tokens(both: Pair) -> None:
         assert [call(agent, "GET", path, token="x")[0] for agent in both] == [status] * 2, path
 
 
-def test_who_may_not_manage(both: Pair) -> None:
+def test_tokens_without_acl_write_cannot_manage_acls(both: Pair) -> None:
     for agent in both:
         call(agent, "PUT", "/v1/acl/policy", {"Name": "reader", "Rules": 'acl = "read"'})
         body = {

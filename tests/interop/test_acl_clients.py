@@ -37,21 +37,21 @@ def pair(
         agents.close()
 
 
-def test_what_a_token_may_do_at_a_client(pair: Pair) -> None:
+def test_a_client_enforces_the_permissions_of_a_token(pair: Pair) -> None:
     server, client = pair
     policy = call_json(server, "PUT", "/v1/acl/policy", {"Name": "web", "Rules": WEB})
     call_json(server, "PUT", "/v1/acl/role", {"Name": "r", "Policies": [{"Name": "web"}]})
     token = call_json(server, "PUT", "/v1/acl/token", {"Roles": [{"Name": "r"}]})
     secret = token["SecretID"]
 
-    def may(method: str, path: str, body: object = None) -> int:
+    def status_of(method: str, path: str, body: object = None) -> int:
         return call(client, method, path, body, secret)[0]
 
     web, db = ({"Name": name, "Port": 1} for name in ("web", "db"))
-    until(lambda: may("PUT", "/v1/agent/service/register", web) == 200)
-    assert may("PUT", "/v1/agent/service/register", db) == 403
-    assert may("GET", "/v1/agent/self") == 403
-    assert may("PUT", "/v1/kv/a", "1") == 403
+    until(lambda: status_of("PUT", "/v1/agent/service/register", web) == 200)
+    assert status_of("PUT", "/v1/agent/service/register", db) == 403
+    assert status_of("GET", "/v1/agent/self") == 403
+    assert status_of("PUT", "/v1/kv/a", "1") == 403
     assert list(call_json(client, "GET", "/v1/agent/services", token=secret)) == ["web"]
     # Consul's client is in legacy mode for a moment, and then asks otherwise.
     until(lambda: call_json(client, "GET", "/v1/agent/services", token="") == {})
@@ -63,11 +63,11 @@ def test_what_a_token_may_do_at_a_client(pair: Pair) -> None:
     rules = WEB + ' agent "c1" { policy = "read" } key "a" { policy = "write" }'
     path = f"/v1/acl/policy/{policy['ID']}"
     call_json(server, "PUT", path, {"Name": "web", "Rules": rules})
-    until(lambda: may("GET", "/v1/agent/self") == 200)
-    assert may("PUT", "/v1/kv/a", "1") == 200
+    until(lambda: status_of("GET", "/v1/agent/self") == 200)
+    assert status_of("PUT", "/v1/kv/a", "1") == 200
     call_json(server, "DELETE", f"/v1/acl/token/{token['AccessorID']}")
-    until(lambda: may("GET", "/v1/agent/self") == 403)
-    assert may("PUT", "/v1/kv/a", "1") == 403
+    until(lambda: status_of("GET", "/v1/agent/self") == 403)
+    assert status_of("PUT", "/v1/kv/a", "1") == 403
 
 
 def test_the_clients_own_tokens(pair: Pair) -> None:

@@ -126,7 +126,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, dict):
         return {k: "" if k in VOLATILE else _plain(v) for k, v in value.items()}
     if isinstance(value, list):
-        return sorted((_plain(one) for one in value), key=repr)
+        return sorted((_plain(item) for item in value), key=repr)
     return value
 
 
@@ -134,12 +134,12 @@ ACL = {"enabled": True, "default_policy": "deny"}
 AGENT_TOKENS = {"agent": MASTER, "agent_master": AGENT_MASTER}
 
 
-def _is_synced(one: Server) -> bool:
+def _is_synced(server: Server) -> bool:
     """Whether the agent has told the catalog all: its node, services and checks, in any order."""
-    found = str(one.request("GET", "internal/federation-states", "master")) + str(
-        one.request("GET", "health/state/passing", "master")
+    found = str(server.request("GET", "internal/federation-states", "master")) + str(
+        server.request("GET", "health/state/passing", "master")
     )
-    found += str(one.request("GET", "catalog/node/vm", "master"))
+    found += str(server.request("GET", "catalog/node/vm", "master"))
     return all(part in found for part in ("dc1", "'web'", "'db'", "web1", "db1", "lan_ipv4"))
 
 
@@ -166,11 +166,15 @@ def servers(agents: Agents) -> tuple[Server, Server]:
         Server(agents.server(command, name, **config))
         for command, name in ((OURS, "ours"), (THEIRS, "theirs"))
     ]
-    for one in pair:
-        until(lambda one=one: "serfHealth" in str(one.request("GET", "health/node/vm", "master")))
-        one.fill()
-    for one in pair:
-        until(lambda one=one: _is_synced(one))
+    for server in pair:
+        until(
+            lambda server=server: (
+                "serfHealth" in str(server.request("GET", "health/node/vm", "master"))
+            )
+        )
+        server.fill()
+    for server in pair:
+        until(lambda server=server: _is_synced(server))
     return pair[0], pair[1]
 
 
@@ -191,7 +195,7 @@ def _tells_less(ours: tuple[int, Any], theirs: tuple[int, Any]) -> bool:
 def _unlike(servers: tuple[Server, Server], method: str, path: str, body: Any = None) -> list[str]:
     found = []
     for token in SECRETS:
-        ours, theirs = (one.request(method, path, token, body) for one in servers)
+        ours, theirs = (server.request(method, path, token, body) for server in servers)
         # With clients, either side may be our program.
         unlike = differences(list(as_of_1_8(ours, theirs)), list(as_of_1_8(theirs, ours)))
         if unlike and not (_tells_less(ours, theirs) or _tells_less(theirs, ours)):
@@ -209,7 +213,7 @@ def test_policies_are_read_alike(servers: tuple[Server, Server]) -> None:
     unlike = []
     for number, rules in enumerate(RULE_TEXTS):
         policy = {"Name": f"rules-{number}", "Rules": rules}
-        ours, theirs = (one.request("PUT", "acl/policy", "master", policy) for one in servers)
+        ours, theirs = (server.request("PUT", "acl/policy", "master", policy) for server in servers)
         # Consul reports an unfinished string in the following line.
         if ours != theirs and str(ours) != str(theirs).replace(
             "At 2:6: literal", "At 1:7: literal"
@@ -257,7 +261,7 @@ def test_clients_resolve_tokens_through_servers_of_the_other_kind(
         until(lambda c=client: "vm2" in str(c.request("GET", "health/service/web", "master")))
     pair = clients[0], clients[1]
     # What a real client says of an error that came by RPC is left out of every comparison.
-    real, ours = (one.agent.request("GET", f"/v1/kv/a?token={UNKNOWN}")[2] for one in pair)
+    real, ours = (server.agent.request("GET", f"/v1/kv/a?token={UNKNOWN}")[2] for server in pair)
     assert (real, ours) == (b"rpc error making call: ACL not found", b"ACL not found")
     unlike = [line for path in CLIENT_READS for line in _unlike(pair, "GET", path)]
     unlike += [line for path, body in CLIENT_WRITES for line in _unlike(pair, "PUT", path, body)]
@@ -320,7 +324,7 @@ EXPECTED = {
 @pytest.mark.parametrize(
     ("first", "second"), [(THEIRS, OURS), (OURS, THEIRS)], ids=["their primary", "our primary"]
 )
-def test_a_secondary_without_tokens_of_its_own_asks_the_primary(
+def test_a_secondary_without_tokens_of_its_own_queries_the_primary(
     agents: Agents, first: tuple[str, ...], second: tuple[str, ...]
 ) -> None:
     name = "their" if first is THEIRS else "our"

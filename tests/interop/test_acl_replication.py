@@ -60,7 +60,7 @@ def _status(agent: AgentProcess, query: str = "") -> dict[str, Any]:
     return found
 
 
-def test_what_the_secondary_writes_comes_back_from_the_primary(pair: Pair) -> None:
+def test_a_write_in_the_secondary_comes_back_from_the_primary(pair: Pair) -> None:
     primary, secondary = pair
     until(lambda: _same(primary, secondary))
     before = len(_rows(secondary, "tokens"))
@@ -111,7 +111,7 @@ def test_local_tokens_stay_where_they_are(pair: Pair) -> None:
     assert call(secondary, "GET", "/v1/acl/token/self", token=secret)[0] == 403
 
 
-def test_the_status_tells_the_truth(pair: Pair) -> None:
+def test_the_status_is_accurate(pair: Pair) -> None:
     primary, secondary = pair
     until(lambda: _same(primary, secondary))
     status = _status(secondary)

@@ -85,7 +85,7 @@ def test_same_errors(agents: tuple[AgentProcess, AgentProcess], target: str, con
 
 
 @pytest.mark.parametrize("which", [0, 1], ids=["ours", "theirs"])
-def test_changes_arrive_and_wake_who_waits(
+def test_changes_arrive_and_wake_the_waiters(
     agents: tuple[AgentProcess, AgentProcess], which: int
 ) -> None:
     agent, target = agents[which], "/v1/health/service/news?cached"

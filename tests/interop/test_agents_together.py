@@ -154,10 +154,10 @@ def test_transactions_through_a_real_agent(pair: Pair) -> None:
     assert pair.same("/v1/kv/txn/?keys") == ["txn/a"]
 
 
-@pytest.mark.parametrize("asked", [0, 1])
-def test_a_blocking_query_wakes(pair: Pair, asked: int) -> None:
-    reader, writer = pair.both[asked], pair.both[1 - asked]
-    key = f"blocked-{asked}"
+@pytest.mark.parametrize("requested", [0, 1])
+def test_a_blocking_query_wakes(pair: Pair, requested: int) -> None:
+    reader, writer = pair.both[requested], pair.both[1 - requested]
+    key = f"blocked-{requested}"
     assert writer.put(f"/v1/kv/{key}", b"before")
     index = reader.index(f"/v1/kv/{key}")
     with ThreadPoolExecutor(1) as beside:
@@ -250,7 +250,7 @@ def test_the_catalog_is_corrected(pair: Pair) -> None:
     assert forgotten or after["Services"] == before["Services"]
     names = ("kept", "gateway-dc1")
     sent = [client.log().count(f"Synced service: service={name}\n") for name in names]
-    # A real leader answers before it has replayed its log, so an agent that asks just then sends everything
+    # A real leader responds before it has replayed its log, so an agent that asks just then sends everything
     # again. On a busy machine a response may come too late: what was sent is then found in sync, and not
     # logged.
     assert max(sent) <= (1 + forgotten if server.ours else 2)

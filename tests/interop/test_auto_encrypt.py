@@ -131,7 +131,7 @@ def test_the_list_of_certificates_follows_a_rotation(agents: Agents) -> None:
     until(lambda: listed().count("mesh-root") == 1)
 
 
-def test_who_may_not_be_a_node_gets_no_certificate(agents: Agents) -> None:
+def test_a_token_without_node_write_gets_no_certificate(agents: Agents) -> None:
     """The client retries until it has the permissions."""
     server, ca_file = _server(agents, OURS)
     _may_be(server, "another")

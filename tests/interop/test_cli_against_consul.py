@@ -94,21 +94,21 @@ def test_deleting(agent: str) -> None:
     assert _run([str(_CONSUL), "kv", "get", "-keys", "gone"], agent)[1] == b""
 
 
-def test_what_differs_on_purpose(agent: str, tmp_path: Path) -> None:
+def test_the_intended_differences_from_consul_remain(agent: str, tmp_path: Path) -> None:
     """docs/reference/divergence.md has those that users notice."""
     os.chdir(_ROOT)
-    said, says = (done[1].decode().splitlines() for done in _both(["version"], agent))
-    assert said[0] == "Consul v1.22.0"
-    assert said[2:] == says[1:]
-    assert len(said) == len(says) + 1
+    output, says = (done[1].decode().splitlines() for done in _both(["version"], agent))
+    assert output[0] == "Consul v1.22.0"
+    assert output[2:] == says[1:]
+    assert len(output) == len(says) + 1
 
     for command in (["kv"], ["kv", "get", "-h"]):
         helps = [b"".join(done[1:]).decode() for done in _both(command, agent)]
         assert helps[0].startswith("Usage: proconsul kv")
         assert "Usage: consul kv" in helps[1]
 
-    asked = ["kv", "get", "-datacenter", "nowhere", "a"]
-    refusals = [done[2].decode() for done in _both(asked, agent)]
+    arguments = ["kv", "get", "-datacenter", "nowhere", "a"]
+    refusals = [done[2].decode() for done in _both(arguments, agent)]
     assert refusals[0] == refusals[1].replace("500\n", "500 (No path to datacenter)\n")
     assert refusals[0] != refusals[1]
 

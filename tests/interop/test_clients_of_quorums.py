@@ -98,7 +98,7 @@ def test_registrations_look_alike(deployment: Deployment) -> None:
 
     def settled() -> list[Any]:
         found: list[Any] = server.get("/v1/health/service/web?stale")
-        assert [len(one["Checks"]) for one in found] == [5, 5]
+        assert [len(item["Checks"]) for item in found] == [5, 5]
         seen = json.dumps(found)
         # The alias has asked, the probe has failed.
         assert seen.count("All checks passing.") == seen.count("connection refused") == 2
@@ -126,11 +126,11 @@ def _nameless(value: Any) -> Any:
             del shown["ID"]
         return shown
     if isinstance(value, list):
-        return sorted((_nameless(one) for one in value), key=json.dumps)
+        return sorted((_nameless(item) for item in value), key=json.dumps)
     return value
 
 
-def test_clients_answer_as_servers_do(deployment: Deployment) -> None:
+def test_clients_respond_as_servers_do(deployment: Deployment) -> None:
     leader = deployment.cluster.leader()
 
     def same(target: str) -> bool:

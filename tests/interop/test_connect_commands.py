@@ -236,10 +236,10 @@ def test_a_service_is_exposed_through_an_ingress_and_a_terminating_gateway(
     assert main(expose) == 0
     assert main(["intention", "create", "-replace", "-deny", "in", "db"]) == 0
     assert [main(expose), main(expose), main([*expose, "-protocol=http"])] == [0, 0, 1]
-    said = capsys.readouterr()
-    assert said.out.count('Successfully set up intention for "in" -> "db"') == 2
-    assert "Intention already exists" in said.out
-    assert 'conflicting protocol "tcp"' in said.err
+    output = capsys.readouterr()
+    assert output.out.count('Successfully set up intention for "in" -> "db"') == 2
+    assert "Intention already exists" in output.out
+    assert 'conflicting protocol "tcp"' in output.err
     machine.connected(port)
     until(lambda: get(machine, ready_port, "/ready")[0] == 200)
 

@@ -42,8 +42,8 @@ def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, A
                 "/v1/catalog/register",
                 {"Node": "x", "Address": "10.1.1.1", "Service": {"Service": "web", "Port": 1}},
             )
-        yield {**{f"{dc}-server": one for dc, one in servers.items()},
-               **{f"{dc}-client": one for dc, one in clients.items()}}  # fmt: skip
+        yield {**{f"{dc}-server": server for dc, server in servers.items()},
+               **{f"{dc}-client": client for dc, client in clients.items()}}  # fmt: skip
     finally:
         agents.close()
 

@@ -14,7 +14,7 @@ import pytest
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, synced
 from tests.interop.dns_questions import DRAWN, EXACT, RAW, catalog
 from tests.interop.dns_support import DnsQuery, counted, exchange, plain, recursor
-from tests.interop.query_requests import ASKED, BAD, BAD_TEMPLATES, BY_DNS, GOOD
+from tests.interop.query_requests import BAD, BAD_TEMPLATES, BY_DNS, GOOD, REQUESTED
 
 pytestmark = needs_consul
 NOERROR, NXDOMAIN = 0, 3
@@ -93,7 +93,7 @@ def test_random_answers_are_truncated_as_in_consul(pair: list[Any]) -> None:
             [counted(exchange(agent.address, query.packed(), tcp=query.tcp)) for _ in range(32)]
             for agent in pair
         )
-        if not any(one in theirs for one in ours):
+        if not any(item in theirs for item in ours):
             different.append((query, ours[0], theirs[0]))
     assert not different, "\n".join(map(str, different))
 
@@ -106,7 +106,7 @@ def test_messages_that_are_no_questions(pair: list[Any], tmp_path: Path) -> None
         if any(answers):  # Then silence of the other may only mean that it is slow.
             answers = [_header(agent.address, message, 30) for agent in pair]
         if answers[0] != answers[1]:
-            different.append((text, *(one.hex() for one in answers)))
+            different.append((text, *(answer.hex() for answer in answers)))
     assert not different, "\n".join(map(str, different))
 
 
@@ -118,7 +118,7 @@ def _header(address: str, message: bytes, timeout_s: float) -> bytes:
         return b""
 
 
-def test_what_differs_on_purpose(pair: list[Any]) -> None:
+def test_the_intended_differences_from_consul_remain(pair: list[Any]) -> None:
     """docs/reference/divergence.md has those that users notice."""
     ours, theirs = (agent.address for agent in pair)
     rows = [
@@ -163,7 +163,7 @@ def test_prepared_queries_are_those_of_consul(pair: list[Any]) -> None:
         assert all(b"failed compiling template" in text for _, _, text in asked), asked
     names = [{q["Name"]: q["ID"] for q in agent.get("/v1/query")} for agent in pair]
     assert sorted(names[0]) == sorted(names[1]) == sorted(q["Name"] for q in GOOD)
-    targets = [(path, path) for path in ASKED]
+    targets = [(path, path) for path in REQUESTED]
     targets += [
         (f"/v1/query/{names[0][name]}{suffix}", f"/v1/query/{names[1][name]}{suffix}")
         for name in names[0]
@@ -211,19 +211,19 @@ def _seen(answer: tuple[int, dict[str, str], bytes]) -> Any:
     shown: Any = body.decode()
     if headers.get("Content-Type") == "application/json" and body:
         shown = json.loads(body)
-    for one in shown if isinstance(shown, list) else [shown]:
-        if isinstance(one, dict):
-            _without_ids(one)
+    for item in shown if isinstance(shown, list) else [shown]:
+        if isinstance(item, dict):
+            _without_ids(item)
     return status, headers.get("Content-Type"), headers.get("Allow"), shown
 
 
-def _without_ids(one: dict[str, Any]) -> None:
+def _without_ids(item: dict[str, Any]) -> None:
     for key in ("ID", "Index", "CreateIndex", "ModifyIndex", "LastContact"):
-        one.pop(key, None)
-    if "Query" in one:
-        _without_ids(one["Query"])
-    if "Nodes" in one:
-        one["Nodes"] = sorted(row["Node"]["Node"] + row["Service"]["ID"] for row in one["Nodes"])
+        item.pop(key, None)
+    if "Query" in item:
+        _without_ids(item["Query"])
+    if "Nodes" in item:
+        item["Nodes"] = sorted(row["Node"]["Node"] + row["Service"]["ID"] for row in item["Nodes"])
 
 
 def _reload(agent: Any, config: dict[str, Any]) -> None:
@@ -267,7 +267,7 @@ def _compared_after_reload(pair: list[Any]) -> list[Any]:
             continue  # two of three addresses of both kinds, drawn by lot
         query = DnsQuery(name, kind, False, edns)
         data = [exchange(agent.address, query.packed()) for agent in pair]
-        ours, theirs = (plain(one, a.address) for one, a in zip(data, pair, strict=True))
+        ours, theirs = (plain(item, a.address) for item, a in zip(data, pair, strict=True))
         if not _alike(query, ours, theirs) or (kind == "A" and len(data[0]) != len(data[1])):
             different.append((query, ours, theirs))
     for kind, tcp in itertools.product(("A", "SRV"), (False, True)):

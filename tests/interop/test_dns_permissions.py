@@ -128,4 +128,4 @@ def _seen(answer: tuple[int, dict[str, str], bytes]) -> Any:
     if isinstance(shown, dict):
         rows = [row["Node"]["Node"] for row in shown.get("Nodes", ())]
         return status, sorted(rows), shown.get("Query", {}).get("Token")
-    return status, sorted((one["Name"], one["Token"]) for one in shown)
+    return status, sorted((item["Name"], item["Token"]) for item in shown)

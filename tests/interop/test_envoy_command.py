@@ -35,7 +35,7 @@ async def test_command_becomes_envoy_and_hides_the_token(tmp_path: Path) -> None
         *("--", "--concurrency", "1", "-l", "error"),
     ]
     with (tmp_path / "log").open("wb") as log:
-        process = subprocess.Popen(argv, stdout=log, stderr=log)  # noqa: ASYNC220 - at once
+        process = subprocess.Popen(argv, stdout=log, stderr=log)  # noqa: ASYNC220 - immediately
     try:
         async with asyncio.timeout(60):
             while True:

@@ -54,7 +54,7 @@ class World:
     gateways: dict[str, tuple[str, int]]
     envoys: dict[str, EnvoyProcess]
     server: TlsEcho
-    """The only server, of dc2. Also answers as service `web` of dc2."""
+    """The only server, of dc2. Also responds as service `web` of dc2."""
 
     def remote(self, *endpoints: ClusterEndpoint) -> RemoteDatacenter:
         own = endpoints or (ClusterEndpoint(*self.gateways["dc2"]),)

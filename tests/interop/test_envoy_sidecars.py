@@ -57,10 +57,10 @@ class Mesh:
         )
         wait(lambda: status(self._ports["http"], "/v1/agent/connect/ca/leaf/x") == 200)
 
-    def _run(self, name: str, *words: str) -> None:
+    def _run(self, name: str, *arguments: str) -> None:
         with (self._folder / f"{name}.log").open("wb") as log:
             process = subprocess.Popen(
-                [sys.executable, "-m", "proconsul", *words], stdout=log, stderr=log
+                [sys.executable, "-m", "proconsul", *arguments], stdout=log, stderr=log
             )
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)

@@ -102,7 +102,7 @@ def look(
         return run_blocking(main())
 
 
-def test_a_good_server_answers(tmp_path: Path) -> None:
+def test_a_good_server_responds(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
     server, gateway = look(tmp_path, authority.server("s1", "dc2"), authority.server("s1", "dc1"))
     assert server.is_ok

@@ -1,4 +1,4 @@
-"""`?filter=` beside a real agent's: the same rows, and the same words about what is no filter."""
+"""`?filter=` beside a real agent's: the same rows, and the same messages about what is no filter."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ def _known(value: Any) -> Any:
         gone = {"CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "Hash"}
         return {k: _known(v) for k, v in value.items() if k not in gone and not _is_node_id(k, v)}
     if isinstance(value, list):
-        return sorted((_known(one) for one in value), key=json.dumps)
+        return sorted((_known(item) for item in value), key=json.dumps)
     return value
 
 
@@ -205,9 +205,9 @@ def test_same_rows_and_errors(agents: tuple[AgentProcess, AgentProcess], path: s
     ours, theirs = agents
     wrong, kinds = [], set()
     for expression in (e for p, e in CASES if p == path):
-        one, other = _fetch(ours, path, expression), _fetch(theirs, path, expression)
+        first, other = _fetch(ours, path, expression), _fetch(theirs, path, expression)
         kinds.add(other[0])
-        if as_of_1_8(one, other) != other:
-            wrong.append(f"{expression!r}\n  ours   {one}\n  theirs {other}")
+        if as_of_1_8(first, other) != other:
+            wrong.append(f"{expression!r}\n  ours   {first}\n  theirs {other}")
     assert not wrong, "\n".join(wrong)
     assert 200 in kinds

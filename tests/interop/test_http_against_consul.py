@@ -407,7 +407,7 @@ def test_a_whole_agent(consul: Consul, ours_url: str, target: str) -> None:
 @pytest.mark.usefixtures("registered")
 @pytest.mark.parametrize("target", MORE_OF_AN_AGENT)
 def test_an_agents_own_registrations(consul: Consul, ours_url: str, target: str) -> None:
-    """Once both agents have told their catalogs."""
+    """Once both agents have updated their catalogs."""
     until(lambda: assert_alike(consul, ours_url, "GET", target) is None)
 
 

@@ -234,7 +234,7 @@ def sides(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Side, Side
 
 
 @pytest.mark.parametrize("group", GROUPS)
-def test_both_answer_alike(sides: tuple[Side, Side], group: str) -> None:
+def test_both_respond_alike(sides: tuple[Side, Side], group: str) -> None:
     ours, theirs = sides
     found: list[str] = []
     for step in GROUPS[group]:
@@ -264,7 +264,7 @@ def excused(step: str, difference: str) -> bool:
     return False
 
 
-def test_what_differs_on_purpose_still_does(sides: tuple[Side, Side]) -> None:
+def test_the_intended_differences_from_consul_remain(sides: tuple[Side, Side]) -> None:
     assert set(DIVERGENCES) == EXCUSED
 
 
@@ -312,16 +312,16 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     assert settings[1] <= settings[0]
 
 
-def test_what_agents_tell_of_themselves_differs(sides: tuple[Side, Side]) -> None:
-    def told(side: Side, what: str) -> Any:
+def test_the_self_descriptions_of_the_agents_differ(sides: tuple[Side, Side]) -> None:
+    def reported(side: Side, what: str) -> Any:
         return json.loads(side.agent.request("GET", f"/v1/agent/{what}?token={MASTER}")[2])
 
     def measured(side: Side) -> set[str]:
-        rows = told(side, "metrics")
+        rows = reported(side, "metrics")
         names = (row["Name"] for kind in ("Gauges", "Samples") for row in rows[kind])
         return {name.replace(f".{socket.gethostname()}.", ".", 1) for name in names}
 
-    hosts = [told(side, "host") for side in sides]
+    hosts = [reported(side, "host") for side in sides]
     assert {"total", "available"} <= set(hosts[0]["Memory"]) < set(hosts[1]["Memory"])
     assert set(hosts[0]["CPU"][0]) == {"cpu"} < set(hosts[1]["CPU"][0])
     ours, theirs = sides

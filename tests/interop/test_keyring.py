@@ -109,7 +109,7 @@ def test_keys_are_rotated_from_both_sides(federation: Federation) -> None:
     for agent in federation:
         until(lambda agent=agent: agent.get("/v1/event/list?name=after"))  # type: ignore[misc]
     _the_file_wins_over_the_configured_key(federation)
-    _a_refusal_is_told_by_all(federation)
+    _all_report_a_refusal(federation)
 
 
 def test_a_server_that_was_away_during_a_rotation_joins_with_the_new_key_alone(
@@ -152,7 +152,7 @@ def _the_file_wins_over_the_configured_key(federation: Federation) -> None:
     assert "keyring doesn't include key provided with -encrypt" in our_client.log()
 
 
-def _a_refusal_is_told_by_all(federation: Federation) -> None:
+def _all_report_a_refusal(federation: Federation) -> None:
     theirs, _, ours, _ = federation
     responses = []
     for agent in (theirs, ours):

@@ -195,7 +195,7 @@ def _shows(admin: int, pem: str, where: str, count: int = 1) -> bool:
         known = json.loads(connection.getresponse().read())["certificates"]
     finally:
         connection.close()
-    found = [c for one in known for c in one[where] if c["serial_number"] == _serial(pem)]
+    found = [c for item in known for c in item[where] if c["serial_number"] == _serial(pem)]
     return len(found) >= count
 
 

@@ -58,7 +58,7 @@ def plain(text: str) -> str:
     return text
 
 
-def asked(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[Any, ...]:
+def outcome_of(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[Any, ...]:
     status, headers, response = agent.request(method, path, body)
     if status != 200:  # Consul writes the headers of an empty response for some errors
         return status, plain(response.decode()), headers.get("Content-Type"), headers.get("Allow")
@@ -67,7 +67,7 @@ def asked(agent: AgentProcess, method: str, path: str, body: Any = None) -> tupl
 
 
 def compare(pair: Pair, method: str, path: str, body: Any = None) -> None:
-    ours, theirs = (asked(agent, method, path, body) for agent in pair)
+    ours, theirs = (outcome_of(agent, method, path, body) for agent in pair)
     if "/match?" in path:  # it has the headers of a blocking query only since Consul 1.9
         ours, theirs = ours[:2], theirs[:2]
     assert as_of_1_8(ours, theirs) == theirs, (method, path, body)
@@ -254,7 +254,10 @@ IXN_READS = (
 
 
 def ids(agent: AgentProcess) -> dict[tuple[str, str], dict[str, Any]]:
-    return {(one["SourceName"], one["DestinationName"]): one for one in agent.get(IXN)}
+    return {
+        (intention["SourceName"], intention["DestinationName"]): intention
+        for intention in agent.get(IXN)
+    }
 
 
 def test_intentions(pair: Pair) -> None:
@@ -263,8 +266,8 @@ def test_intentions(pair: Pair) -> None:
     for path in IXN_READS:
         compare(pair, "GET", path)
     ours, theirs = (ids(agent) for agent in pair)
-    for key, one in ours.items():
-        assert (len(one["Hash"]), one["Precedence"]) == (
+    for key, item in ours.items():
+        assert (len(item["Hash"]), item["Precedence"]) == (
             len(theirs[key]["Hash"]),
             theirs[key]["Precedence"],
         )
@@ -273,7 +276,7 @@ def test_intentions(pair: Pair) -> None:
     )  # fmt: skip
     for change in changes:
         responses = [
-            asked(agent, "PUT", f"{IXN}/{ids_['web', 'db']['ID']}", change)
+            outcome_of(agent, "PUT", f"{IXN}/{ids_['web', 'db']['ID']}", change)
             for agent, ids_ in zip(pair, (ours, theirs), strict=True)
         ]
         assert responses[0] == responses[1], (change, responses)
@@ -290,24 +293,24 @@ def test_intentions(pair: Pair) -> None:
 
 def test_hashes_are_consuls(pair: Pair) -> None:
     """Replication compares by them: the same contents must have the same hash."""
-    for one in pair[1].get(IXN):
+    for intention in pair[1].get(IXN):
         found = with_hash(
             Intention(
-                id=one["ID"],
-                description=one["Description"],
-                source_namespace=one["SourceNS"],
-                source_name=one["SourceName"],
-                destination_namespace=one["DestinationNS"],
-                destination_name=one["DestinationName"],
-                source_type=one["SourceType"],
-                action=one["Action"],
-                default_addr=one["DefaultAddr"],
-                default_port=one["DefaultPort"],
-                meta=one["Meta"],
-                precedence=one["Precedence"],
+                id=intention["ID"],
+                description=intention["Description"],
+                source_namespace=intention["SourceNS"],
+                source_name=intention["SourceName"],
+                destination_namespace=intention["DestinationNS"],
+                destination_name=intention["DestinationName"],
+                source_type=intention["SourceType"],
+                action=intention["Action"],
+                default_addr=intention["DefaultAddr"],
+                default_port=intention["DefaultPort"],
+                meta=intention["Meta"],
+                precedence=intention["Precedence"],
             )
         )
-        assert view(found)["Hash"] == one["Hash"]
+        assert view(found)["Hash"] == intention["Hash"]
 
 
 COMMANDS: tuple[tuple[str, ...], ...] = (
@@ -403,10 +406,12 @@ def test_discovery_chains(pair: Pair, tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
         client = ready(agents.client(THEIRS, "old", pair[0]))
         for request in requests:
-            if asked(pair[0], *request)[0] != 200:
+            if outcome_of(pair[0], *request)[0] != 200:
                 compare(pair, *request)
                 continue
-            ours, theirs = (json.loads(asked(agent, *request)[1]) for agent in (client, pair[1]))
+            ours, theirs = (
+                json.loads(outcome_of(agent, *request)[1]) for agent in (client, pair[1])
+            )
             assert ours == theirs, request
         client.put("/v1/agent/leave")
     compare(pair, "PUT", f"{CHAIN}/x")

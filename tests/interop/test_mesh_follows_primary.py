@@ -108,9 +108,9 @@ def test_intentions_follow_the_primary(pair: tuple[AgentProcess, AgentProcess]) 
         assert status == 200, response
     until(lambda: len(secondary.get(IXN)) == 3)
     assert contents(secondary, IXN) == contents(primary, IXN)
-    one = next(row for row in primary.get(IXN) if row["SourceName"] == "a")
+    first = next(row for row in primary.get(IXN) if row["SourceName"] == "a")
     change = {"SourceName": "z", "DestinationName": "b", "Action": "allow"}
-    assert secondary.put(f"{IXN}/{one['ID']}", change) == {"ID": one["ID"]}
+    assert secondary.put(f"{IXN}/{first['ID']}", change) == {"ID": first["ID"]}
     other = next(row for row in primary.get(IXN) if row["SourceName"] == "d")
     assert primary.request("DELETE", f"{IXN}/{other['ID']}")[0] == 200
     until(

@@ -84,9 +84,9 @@ def _remove_and_bring_back(cluster: Cluster) -> None:
     # The leader adds every server that gossip reports alive: not before its return, but then.
     until(lambda: all(server.members()[gone.name] == 4 for server in others))
     node_id = next(
-        one["ID"]
-        for one in stays.get("/v1/operator/raft/configuration")["Servers"]
-        if one["Node"] == gone.name
+        server["ID"]
+        for server in stays.get("/v1/operator/raft/configuration")["Servers"]
+        if server["Node"] == gone.name
     )
     status, out, err = stays.cli(THEIRS, "operator", "raft", "remove-peer", f"-id={node_id}")
     assert status == 0, (out, err)

@@ -13,7 +13,7 @@ from tests.interop.agent_support import OURS, Agents, ready, until
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
 
 
-def test_it_takes_over_its_node_with_the_new_id_and_address(tmp_path: Path) -> None:
+def test_a_moved_client_takes_over_its_node_with_the_new_id_and_address(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
         server = agents.server(OURS, "s1")
         ready(agents.client(OURS, "killed", server, node_name="c1")).stop()

@@ -94,7 +94,7 @@ WATCHES = (
 )  # fmt: skip
 
 
-def test_watches_tell_the_same(both: tuple[AgentProcess, AgentProcess]) -> None:
+def test_watches_report_the_same(both: tuple[AgentProcess, AgentProcess]) -> None:
     for agent in both:
         check = {"TTL": "1h", "Name": "c"}
         service = {"Name": "web", "Port": 80, "Tags": ["a"], "Meta": {"k": "v"}, "Check": check}
@@ -133,7 +133,7 @@ def test_both_commands_contend_for_locks(
             assert refused[:2] == (1, ""), refused
             assert "timeout during lock acquisition" in refused[2]
             assert agent.cli(waiter, *lock, "echo yes") == (0, "yes\n", "")
-            assert [one.result()[0] for one in held] == [0] * int(limit)
+            assert [item.result()[0] for item in held] == [0] * int(limit)
 
 
 def holders(agent: AgentProcess, prefix: str) -> int:

@@ -1,4 +1,4 @@
-"""Transactions, events, keys, `?near` and overviews: our agent answers as a real one does."""
+"""Transactions, events, keys, `?near` and overviews: our agent responds as a real one does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Permissions on operators' endpoints: with each token our agent answers as a real one does."""
+"""Permissions on operators' endpoints: with each token our agent responds as a real one does."""
 
 from __future__ import annotations
 
@@ -83,8 +83,8 @@ class Secured:
 
     def ready(self) -> bool:
         """Both the leader and the agent itself have told the catalog of the node."""
-        told = self.request("GET", "/v1/internal/ui/node/vm", None, MASTER)[2]
-        return all(word in told for word in (b"serfHealth", b"wan_ipv4", b"raft_version"))
+        reported = self.request("GET", "/v1/internal/ui/node/vm", None, MASTER)[2]
+        return all(word in reported for word in (b"serfHealth", b"wan_ipv4", b"raft_version"))
 
     def fill(self) -> None:
         for number, (name, rules) in enumerate(RULES.items()):
@@ -124,9 +124,9 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Secured]]:
             Secured(agents.server(command, name, node_name="vm", encrypt=KEY, acl=acl))
             for name, command in (("ours", OURS), ("theirs", THEIRS))
         ]
-        for one in pair:
-            until(one.ready)
-            until(lambda one=one: one.fill() is None)  # type: ignore[misc]
+        for server in pair:
+            until(server.ready)
+            until(lambda server=server: server.fill() is None)  # type: ignore[misc]
         yield pair
     finally:
         agents.close()

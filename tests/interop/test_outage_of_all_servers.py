@@ -55,14 +55,14 @@ def test_envoys_restart_and_dns_answers_without_servers(tmp_path: Path) -> None:
         call_json(server, "POST", "/v1/connect/intentions", intention)
 
         def start_envoy(name: str, token: str) -> subprocess.Popen[bytes]:
-            words = [
+            arguments = [
                 "connect", "envoy", f"-sidecar-for={name}", f"-token={token}",
                 f"-http-addr={client.address}:8500", f"-grpc-addr={client.address}:8502",
                 f"-admin-bind=127.0.0.1:{free_port()}", f"-envoy-binary={envoy_binary()}",
                 "--", "--concurrency", "1", "-l", "warn",
             ]  # fmt: skip
             with (tmp_path / f"{name}.log").open("wb") as log:
-                process = stack.enter_context(subprocess.Popen([*OURS, *words], stderr=log))
+                process = stack.enter_context(subprocess.Popen([*OURS, *arguments], stderr=log))
             stack.callback(process.kill)
             return process
 

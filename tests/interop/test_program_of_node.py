@@ -25,7 +25,7 @@ session_prefix "" { policy = "write" }
 """
 
 
-def test_its_calls_give_what_the_client_documents(tmp_path: Path) -> None:
+def test_the_calls_of_the_node_client_return_what_the_client_documents(tmp_path: Path) -> None:
     command = [peers.node(), PROGRAM]
     env = {**os.environ, "NODE_PATH": str(peers.programs() / "node/node_modules")}
     with denying_server(tmp_path) as server:

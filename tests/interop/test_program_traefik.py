@@ -32,7 +32,7 @@ CHECK = {"TTL": "10m", "Status": "passing"}
 
 @contextmanager
 def website(text: str, tls: ssl.SSLContext | None = None) -> Iterator[int]:
-    """A web server that always answers with this text, and its port on 127.0.0.1."""
+    """A web server that always responds with this text, and its port on 127.0.0.1."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

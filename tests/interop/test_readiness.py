@@ -28,7 +28,7 @@ DNS_QUESTION = b"\1\2\1\0\0\1\0\0\0\0\0\0\2vm\4node\6consul\0\0\1\0\1"
 
 
 @pytest.mark.parametrize("flags", [["-dev"], ["-server", "-bootstrap-expect=1"]], ids=" ".join)
-def test_a_server_alone_is_ready_when_its_http_port_answers(
+def test_a_server_alone_is_ready_when_its_http_port_responds(
     tmp_path: Path, flags: list[str]
 ) -> None:
     agents = Agents(tmp_path)
@@ -65,7 +65,7 @@ def _starts_in_time(agent: AgentProcess) -> bool:
 @pytest.mark.parametrize(
     "command", [OURS, pytest.param(THEIRS, marks=needs_consul)], ids=["ours", "Consul"]
 )
-def test_an_agent_that_finds_a_leader_is_ready_when_its_http_port_answers(
+def test_an_agent_that_finds_a_leader_is_ready_when_its_http_port_responds(
     tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     def start_and_check(agent: AgentProcess, version: str) -> None:
@@ -109,7 +109,9 @@ def test_the_port_opens_with_a_warning_if_the_address_to_join_is_silent(tmp_path
         until(lambda: f"{GAVE_UP}: no server has answered" in agent.log())
 
 
-def test_agents_without_a_quorum_answer_and_tell_that_they_have_no_leader(tmp_path: Path) -> None:
+def test_agents_without_a_quorum_respond_and_report_that_they_have_no_leader(
+    tmp_path: Path,
+) -> None:
     agents = Agents(tmp_path)
     try:
         quick = {**QUICK, "rpc_hold_timeout": "100ms"}

@@ -171,16 +171,16 @@ def test_snapshots_in_a_quorum_of_both(agents: Agents, tmp_path: Path) -> None:
     for leader_ours in (leads(ours), not leads(ours)):
         pass_leadership(servers, to_ours=leader_ours)
         until(lambda: all(server.get("/v1/kv/0?consistent") for server in servers))
-        asked = servers[0] if leader_ours else ours
-        assert asked.cli(OURS, "snapshot", "save", str(path))[0] == 0
-        assert asked.cli(THEIRS, "snapshot", "save", "-stale", str(path) + ".stale")[0] == 0
+        target = servers[0] if leader_ours else ours
+        assert target.cli(OURS, "snapshot", "save", str(path))[0] == 0
+        assert target.cli(THEIRS, "snapshot", "save", "-stale", str(path) + ".stale")[0] == 0
         for server in servers:
             insist(server, f"/v1/kv/goes-{server.name}", "away")
-        status, out, err = asked.cli(OURS, "snapshot", "restore", str(path))
+        status, out, err = target.cli(OURS, "snapshot", "restore", str(path))
         assert (status, out, err) == (0, "Restored snapshot\n", "")
         for server in servers:
             until(lambda server=server: values(server) == expected)
-        refused = asked.request("PUT", "/v1/snapshot", b"no archive")
+        refused = target.request("PUT", "/v1/snapshot", b"no archive")
         assert (refused[0], refused[2]) == (
             500, b"failed to decompress snapshot: gzip: invalid header",
         )  # fmt: skip

@@ -88,7 +88,7 @@ def _blocked(client: AgentProcess) -> set[str]:
     return {what for _, what in lines}
 
 
-def test_what_may_be_registered_is(
+def test_permitted_registrations_succeed(
     agents: tuple[AgentProcess, AgentProcess, AgentProcess],
 ) -> None:
     server, *clients = agents

@@ -106,7 +106,7 @@ def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
 
 
 def test_the_dialler_through_gateways_presents_it(tmp_path: Path) -> None:
-    """A gateway only passes bytes on, so the test answers in its place as a server of the primary."""
+    """A gateway only passes bytes on, so the test responds in its place as a server of the primary."""
     authority = TestAuthority(tmp_path)
     files, renewed = authority.server("s2", "dc2"), authority.server("renewed", "dc2")
     peer = authority.server("s1", "dc1")

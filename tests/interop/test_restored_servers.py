@@ -75,13 +75,13 @@ class Datacenter:
             f"/v1/agent/service/register?token={token}",
             {"Name": name, "Port": 8500, "Connect": connect},
         )
-        words = (
+        arguments = (
             "connect", "envoy", f"-sidecar-for={name}", f"-envoy-binary={envoy_binary()}", f"-token={token}",
             f"-http-addr={self.client.address}:8500", f"-grpc-addr={self.client.address}:8502",
             f"-admin-bind=127.0.0.1:{free_port()}", "--", "--concurrency", "1", "-l", "warn",
         )  # fmt: skip
         with (self._path / f"{name}.log").open("wb") as log:
-            process = subprocess.Popen([*OURS, *words], stdout=log, stderr=log)
+            process = subprocess.Popen([*OURS, *arguments], stdout=log, stderr=log)
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)
 

@@ -116,11 +116,11 @@ class Writer:
     def _insist(self, target: str, body: str) -> None:
         """Until a server says yes. Doing it twice is the same as once."""
         started = time.monotonic()
-        turn = 0
+        attempt = 0
         while True:
             servers = self.servers
-            server = servers[turn % len(servers)]
-            turn += 1
+            server = servers[attempt % len(servers)]
+            attempt += 1
             try:
                 status, _, response = server.request("PUT", target, body, timeout=8)
                 if status == 200 and response.strip() == b"true":
@@ -207,7 +207,7 @@ class Rolling:
         for server in servers:
             server.wait_exit()
         for other in self.servers:
-            until(lambda s=other: voters(s) == {one.name for one in self.servers})
+            until(lambda s=other: voters(s) == {server.name for server in self.servers})
 
     def replace(
         self, writer: Writer, command: tuple[str, ...], old: list[AgentProcess], *names: str
@@ -313,8 +313,8 @@ def _nothing_lost(writer: Writer, servers: list[AgentProcess]) -> None:
         latest = server.get("/v1/kv/latest")[0]["Value"]
         assert int(base64.b64decode(latest)) == writer.latest
         services = server.get("/v1/catalog/node/written")["Services"]
-        assert {name: one["Tags"] for name, one in services.items()} == {
+        assert {name: service["Tags"] for name, service in services.items()} == {
             name: [tag] for name, tag in writer.nodes.items()
         }
         checks = server.get("/v1/health/node/written")
-        assert {one["ServiceID"]: one["Output"] for one in checks} == writer.nodes
+        assert {check["ServiceID"]: check["Output"] for check in checks} == writer.nodes

@@ -169,7 +169,7 @@ async def test_calls(peer: Peer, dialer: Dialer) -> None:
         await calls(pool)
 
 
-async def test_an_unknown_method_ends_its_stream(peer: Peer, dialer: Dialer) -> None:
+async def test_an_unknown_method_closes_its_stream(peer: Peer, dialer: Dialer) -> None:
     """Not so on our servers."""
     stream = await dialer.dial(peer.to, Purpose.RPC_MULTI, _soon())
     async with aclosing(YamuxSession(stream, client=True)) as session:

@@ -52,8 +52,8 @@ async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: 
         async with asyncio.timeout(60), gateway.listening() as via:
             dialer, deadline = _Through(connect, via), asyncio.get_running_loop().time() + 30
             save = SnapshotRequest("dc2", op=SnapshotOp.SAVE)
-            response, answer = await call(dialer, THERE, save, nothing(), deadline)
-            archive = b"".join([part async for part in answer])
+            response, result = await call(dialer, THERE, save, nothing(), deadline)
+            archive = b"".join([part async for part in result])
             assert response.index > 1
             assert archive[:2] == b"\x1f\x8b"
             await asyncio.to_thread(server.put, "/v1/kv/goes", "1")

@@ -207,7 +207,7 @@ def test_missing_features_are_named(agent: AgentProcess, cli: Cli) -> None:
             call(b"", timeout=60, wait_for_ready=True)
 
 
-def test_what_a_server_of_consul_cannot_store_is_refused(
+def test_data_that_a_server_of_consul_cannot_store_is_refused(
     agents: Agents, agent: AgentProcess
 ) -> None:
     leader = ready(agents.server(OURS, "ours"))

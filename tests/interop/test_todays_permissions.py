@@ -156,7 +156,7 @@ def test_a_header_reports_hidden_rows_to_tokens_whatever_the_filter(agent: Agent
         assert status == 200, text
         return text
 
-    def told(path: str, method: str = "GET", body: Any = None) -> list[str]:
+    def reported(path: str, method: str = "GET", body: Any = None) -> list[str]:
         target = f"/v1/{path}{'&' if '?' in path else '?'}token="
         heads = {
             name: agent.request(method, target + SECRETS[name], body)[1]
@@ -169,7 +169,7 @@ def test_a_header_reports_hidden_rows_to_tokens_whatever_the_filter(agent: Agent
     put("agent/service/register", {"Name": "local", "Check": {"TTL": "1h"}})
     put("event/fire/deploy", "")
     session = json.loads(put("session/create", {"Node": "n", "Checks": [], "NodeChecks": []}))["ID"]
-    until(lambda: told("event/list"))
+    until(lambda: reported("event/list"))
     paths = (
         "catalog/nodes", "catalog/nodes?filter=Node==none", "catalog/services", "catalog/services?cached",
         "catalog/services?filter=ServicePort==9", "catalog/service/web", "catalog/node/n",
@@ -180,13 +180,13 @@ def test_a_header_reports_hidden_rows_to_tokens_whatever_the_filter(agent: Agent
         "internal/ui/nodes", "internal/ui/services", "agent/services?filter=Port==9", "agent/checks",
         "agent/members", "event/list",
     )  # fmt: skip
-    assert [path for path in paths if told(path) != ["key"]] == []
+    assert [path for path in paths if reported(path) != ["key"]] == []
     for verb, key in (("get", "folder/secret"), ("get-tree", "folder")):
-        assert told("txn", "PUT", [{"KV": {"Verb": verb, "Key": key}}]) == ["key"]
+        assert reported("txn", "PUT", [{"KV": {"Verb": verb, "Key": key}}]) == ["key"]
     for path in (
         "health/service/none",
         "catalog/node/none",
         "kv/none?recurse",
         "session/node/none",
     ):
-        assert told(path) == []
+        assert reported(path) == []

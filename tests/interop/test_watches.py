@@ -25,22 +25,22 @@ from tests.interop.agent_support import (
 pytestmark = needs_consul
 
 
-class _Told(http.server.BaseHTTPRequestHandler):
+class _Recorder(http.server.BaseHTTPRequestHandler):
     def do_PUT(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        self.server.told.append((self.path, self.headers["X-Mine"], body))  # type: ignore[attr-defined]
+        self.server.received.append((self.path, self.headers["X-Mine"], body))  # type: ignore[attr-defined]
         self.send_response(204)
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Nothing: tests read what was told."""
+        """Nothing: tests read what was received."""
 
 
 @pytest.fixture(scope="module")
-def told() -> Iterator[http.server.HTTPServer]:
-    """A server that remembers what it is told."""
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), _Told)
-    server.told = []  # type: ignore[attr-defined]
+def received() -> Iterator[http.server.HTTPServer]:
+    """A server that remembers what it receives."""
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), _Recorder)
+    server.received = []  # type: ignore[attr-defined]
     thread = threading.Thread(target=server.serve_forever, daemon=True)
     thread.start()
     yield server
@@ -72,15 +72,17 @@ def plain(text: str) -> str:
     return re.sub(r"((?:Index|index|LTime)\"?:? ?)[0-9]+", r"\1N", text)
 
 
-def test_handlers_are_told_the_same(tmp_path: Path, told: http.server.HTTPServer) -> None:
+def test_handlers_get_the_same_input(tmp_path: Path, received: http.server.HTTPServer) -> None:
     agents = Agents(tmp_path)
     results = []
     try:
         for name, command in (("ours", OURS), ("theirs", THEIRS)):
             file = tmp_path / f"{name}.out"
-            agent = agents.server(command, name, node_name="vm", watches=watches(name, file, told))
+            agent = agents.server(
+                command, name, node_name="vm", watches=watches(name, file, received)
+            )
             synced(agent)
-            results.append(_changes(agent, file, told, name))
+            results.append(_changes(agent, file, received, name))
         assert results[0] == results[1]
         ours = agents.all[0]
         ours.config["watches"] = [{"type": "key", "key": "w/b", "args": ["touch", "reloaded"]}]
@@ -95,13 +97,13 @@ def test_handlers_are_told_the_same(tmp_path: Path, told: http.server.HTTPServer
 
 
 def _changes(
-    agent: AgentProcess, file: Path, told: http.server.HTTPServer, name: str
+    agent: AgentProcess, file: Path, received: http.server.HTTPServer, name: str
 ) -> tuple[str, str, list[str]]:
-    """Everything that the handlers were told after some changes."""
+    """Everything that the handlers received after some changes."""
     events = Path(f"{file}.events")
 
     def heard() -> list[str]:
-        found = told.told  # type: ignore[attr-defined]
+        found = received.received  # type: ignore[attr-defined]
         bodies = [body for path, mine, body in found if (path, mine) == (f"/{name}", "a")]
         return [plain(body.decode()) for body in bodies]
 

@@ -270,12 +270,12 @@ def _raft() -> list[Target]:
     responses = [bytes.fromhex(v["response"]) for v in vectors.values() if "response" in v]
     entry = raft.encode_entry(raft.Entry(1, 1, raft.LogType.COMMAND, b"data", b"ext"))
     servers = raft.Configuration((raft.RaftPeer(raft.Suffrage.VOTER, "id", "127.0.0.1:1"),))
-    asked = raft.AppendEntriesRequest(1, b"")
+    append_request = raft.AppendEntriesRequest(1, b"")
     return [
         Target("raft entry", raft.decode_entry, [entry]),
         Target("raft configuration", raft.decode_configuration, [raft.encode_configuration(servers)]),
         Target("raft peers", raft.decode_peers, [raft.encode_peers(servers)]),
-        Target("raft response", lambda d: raft.decode_response(asked, msgpack.unpack(d)),
+        Target("raft response", lambda d: raft.decode_response(append_request, msgpack.unpack(d)),
                [r[1:] for r in responses if r[:1] == b"\xa0"]),
         Target("raft request", lambda d: raft.decode_request(d[0] if d else 9, msgpack.unpack(d[1:])),
                requests),
@@ -284,7 +284,7 @@ def _raft() -> list[Target]:
 
 def _rpc() -> list[Target]:
     call = netrpc.encode_request("KVS.Get", 5, encode({"Key": "a"}))
-    answer = netrpc.encode_response("KVS.Get", 5, b"\x80")
+    response = netrpc.encode_response("KVS.Get", 5, b"\x80")
     failed = netrpc.encode_response("KVS.Get", 5, b"", "No cluster leader")
     frames = b"".join(
         (
@@ -303,7 +303,7 @@ def _rpc() -> list[Target]:
         ),
         Target("RPC requests", _all_of(netrpc.request_decoder), [call, call * 3]),
         Target(
-            "RPC responses", _all_of(netrpc.response_decoder), [answer, failed, answer + failed]
+            "RPC responses", _all_of(netrpc.response_decoder), [response, failed, response + failed]
         ),
         Target(
             "batched calls",

@@ -52,10 +52,10 @@ def test_the_exact_rule_or_the_longest_prefix_decides(
 ) -> None:
     rules = [rule for policy in policies for rule in policy]
     grants = GRANTS[_naive(rules, name, "write" if allow else "deny")]
-    may = _built(policies, allow=allow)
-    assert may.key_read(name) is ("r" in grants)
-    assert may.key_list(name) is ("l" in grants)
-    assert may.key_write(name) is ("w" in grants)
+    permissions = _built(policies, allow=allow)
+    assert permissions.key_read(name) is ("r" in grants)
+    assert permissions.key_list(name) is ("l" in grants)
+    assert permissions.key_write(name) is ("w" in grants)
 
 
 @settings(max_examples=300, deadline=None)
@@ -63,9 +63,9 @@ def test_the_exact_rule_or_the_longest_prefix_decides(
 def test_a_token_that_may_delete_a_tree_may_write_all_in_it(
     policies: list[list[tuple[bool, str, str]]], prefix: str, allow: bool, below: list[str]
 ) -> None:
-    may = _built(policies, allow=allow)
-    if may.key_write_prefix(prefix):
-        assert all(may.key_write(prefix + name) for name in below)
+    permissions = _built(policies, allow=allow)
+    if permissions.key_write_prefix(prefix):
+        assert all(permissions.key_write(prefix + name) for name in below)
 
 
 @settings(max_examples=100, deadline=None)

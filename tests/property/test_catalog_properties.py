@@ -167,7 +167,9 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
     expected.write(99, one_by_one)
     assert _contents(batched.tables) == _contents(expected.tables)
     for prefix in ("a", "b", "a/", "/"):
-        found, wanted = (run_to_completion(one.kv.entries(prefix)) for one in (batched, expected))
+        found, wanted = (
+            run_to_completion(variant.kv.entries(prefix)) for variant in (batched, expected)
+        )
         assert (found.index, found.value) == (wanted.index, wanted.value)
 
 

@@ -64,7 +64,7 @@ COMPARISONS = st.sampled_from(
 EXPRESSIONS = st.recursive(
     COMPARISONS,
     lambda inner: st.one_of(
-        inner.map(lambda one: f"not ({one})"),
+        inner.map(lambda item: f"not ({item})"),
         st.lists(inner, min_size=2, max_size=4).map(" and ".join).map("({})".format),
         st.lists(inner, min_size=2, max_size=4).map(" or ".join).map("({})".format),
     ),

@@ -32,12 +32,12 @@ JSON = st.recursive(
 
 @QUICK
 @given(st.binary(max_size=40), st.sampled_from(["GET", "PUT", "DELETE"]))
-async def test_any_target_is_answered(tail: bytes, method: str) -> None:
+async def test_any_target_is_served(tail: bytes, method: str) -> None:
     api = build_api(FakeAgent(), runtime_config())
-    answer = api(Request(method, b"/v1/kv/" + tail, ("127.0.0.1", 1)))
-    answer = answer if isinstance(answer, Response) else await answer
-    assert answer.status in {200, 301, 400, 404, 500}
-    assert b"\n" not in answer.head.replace(b"\r\n", b"")
+    response = api(Request(method, b"/v1/kv/" + tail, ("127.0.0.1", 1)))
+    response = response if isinstance(response, Response) else await response
+    assert response.status in {200, 301, 400, 404, 500}
+    assert b"\n" not in response.head.replace(b"\r\n", b"")
 
 
 @QUICK

@@ -73,7 +73,7 @@ _COMMANDS = st.one_of(
     st.lists(_COMMANDS, max_size=12),
     st.lists(st.tuples(_COMMANDS, st.integers(0, 2)), max_size=8),
 )
-def test_a_snapshot_is_of_one_moment(
+def test_a_snapshot_shows_one_point_in_time(
     before: list[bytes], meanwhile: list[tuple[bytes, int]]
 ) -> None:
     size, snapshot._CHUNK_BYTES = snapshot._CHUNK_BYTES, 1  # one record per chunk
@@ -108,8 +108,8 @@ def _one_step(query: Steps[QueryResult[Any]]) -> QueryResult[Any] | None:
     try:
         next(query)
     except StopIteration as done:
-        answer: QueryResult[Any] = done.value
-        return answer
+        response: QueryResult[Any] = done.value
+        return response
     return None
 
 
@@ -138,9 +138,9 @@ def test_a_query_in_steps_gives_what_it_would_have_given_synchronously(
                     running.append((query, expected))
             fsm.apply(index, command)
             for query, expected in list(running):
-                answer = _one_step(query)
-                if answer is not None:
-                    assert answer[:2] == expected[:2]
+                response = _one_step(query)
+                if response is not None:
+                    assert response[:2] == expected[:2]
                     running.remove((query, expected))
         for query, expected in running:
             assert run_to_completion(query)[:2] == expected[:2]

@@ -37,8 +37,8 @@ def _model(rows: dict[str, tuple[bytes, int]], op: tuple[str, str, bytes, int], 
     elif kind in {"delete", "delete-cas"}:
         rows.pop(key, None)
     else:
-        for one in [one for one in rows if one.startswith(key)]:
-            del rows[one]
+        for row in [row for row in rows if row.startswith(key)]:
+            del rows[row]
 
 
 def _recorder(woken: set[tuple[str, str]], name: tuple[str, str]) -> Callable[[], None]:
@@ -52,12 +52,15 @@ def test_kv_against_a_model(ops: list[tuple[str, str, bytes, int]], watched: lis
     for at, op in enumerate(ops, start=2):
         kind, key, value, expected = op
         before = dict(rows)
-        indexes = {one: run_to_completion(fsm.store.kv.entries(one)).index for one in watched}
+        indexes = {
+            watched_key: run_to_completion(fsm.store.kv.entries(watched_key)).index
+            for watched_key in watched
+        }
         woken: set[tuple[str, str]] = set()
-        for one in watched:
-            fsm.store.kv.get(one).watch.add(_recorder(woken, ("key", one)))
-            run_to_completion(fsm.store.kv.entries(one)).watch.add(
-                _recorder(woken, ("prefix", one))
+        for watched_key in watched:
+            fsm.store.kv.get(watched_key).watch.add(_recorder(woken, ("key", watched_key)))
+            run_to_completion(fsm.store.kv.entries(watched_key)).watch.add(
+                _recorder(woken, ("prefix", watched_key))
             )
         request = KVSRequest(op=kind, dir_ent=DirEntry.of(key, value, modify_index=expected))
         fsm.apply(at, encode_command(MessageType.KVS, request))
@@ -65,20 +68,24 @@ def test_kv_against_a_model(ops: list[tuple[str, str, bytes, int]], watched: lis
         entries = run_to_completion(fsm.store.kv.entries("")).value
         assert {row.key: (row.value, row.modify_index) for row in entries} == rows
         assert [row.key for row in entries] == sorted(rows)
-        changed = {one for one in {*before, *rows} if before.get(one) != rows.get(one)}
+        changed = {row for row in {*before, *rows} if before.get(row) != rows.get(row)}
         assert woken == {
-            (how, one)
-            for one in watched
+            (how, watched_key)
+            for watched_key in watched
             for how in ("key", "prefix")
-            if (one in changed if how == "key" else any(c.startswith(one) for c in changed))
+            if (
+                watched_key in changed
+                if how == "key"
+                else any(c.startswith(watched_key) for c in changed)
+            )
         }
-        for one in watched:  # never backwards, and onwards whenever something changed
-            now = run_to_completion(fsm.store.kv.entries(one)).index
+        for watched_key in watched:  # never backwards, and onwards whenever something changed
+            now = run_to_completion(fsm.store.kv.entries(watched_key)).index
             assert now >= 1
-            if ("prefix", one) in woken:
-                assert now > indexes[one] or now == at
-            if one and one in rows and one in changed:
-                assert fsm.store.kv.get(one).index == at
+            if ("prefix", watched_key) in woken:
+                assert now > indexes[watched_key] or now == at
+            if watched_key and watched_key in rows and watched_key in changed:
+                assert fsm.store.kv.get(watched_key).index == at
     copy = Fsm()
     copy.restore(fsm.snapshot())
     assert b"".join(copy.snapshot()) == b"".join(fsm.snapshot())

@@ -211,7 +211,9 @@ class WatchedServer:
     async def _check_response_cache(self) -> None:
         for path in PATHS:
             cached = self._http.lookup(f"/v1/{path}", self._token)
-            fresh = await self._http.ask(f"/v1/{path}", self._token, is_stored=cached is None)
+            fresh = await self._http.send_request(
+                f"/v1/{path}", self._token, is_stored=cached is None
+            )
             if cached is not None:
                 expected = (fresh.status, fresh.head, fresh.body)
                 assert (cached.status, cached.head, cached.body) == expected, f"{path} is stale"

@@ -144,8 +144,8 @@ class World(HttpInMemory):
             self.context.store.replace_all(Tables())
 
 
-def _shown(answer: Response) -> tuple[int, bytes, bytes]:
-    return answer.status, answer.head, b"".join(answer.chunks) or answer.body
+def _shown(response: Response) -> tuple[int, bytes, bytes]:
+    return response.status, response.head, b"".join(response.chunks) or response.body
 
 
 async def _read(world: World, path: str, token: str) -> int:
@@ -153,13 +153,15 @@ async def _read(world: World, path: str, token: str) -> int:
     recalled = 0
     for _ in range(3):
         verified = world.context.consistent
-        answer = world.lookup(path, token) or await world.revalidate(path, token)
-        if answer is None:
-            await world.ask(path, token)
+        response = world.lookup(path, token) or await world.revalidate(path, token)
+        if response is None:
+            await world.send_request(path, token)
             continue
         recalled += 1
         assert world.context.consistent - verified == ("consistent" in path)
-        assert _shown(answer) == _shown(await world.ask(path, token, is_stored=False)), path
+        assert _shown(response) == _shown(await world.send_request(path, token, is_stored=False)), (
+            path
+        )
     return recalled
 
 

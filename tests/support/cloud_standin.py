@@ -1,4 +1,4 @@
-"""Stand-ins of clouds' HTTP APIs: requests recorded, answers computed; real sockets."""
+"""Stand-ins of clouds' HTTP APIs: requests recorded, responses computed; real sockets."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from proconsul.cluster.discovery.resolver import Discover, default_providers
 from tests.support.blocking import run_blocking
 
 Query = dict[str, list[str]]
-Answer = tuple[int, str, str]
+ApiResponse = tuple[int, str, str]
 """Status, content type, body."""
 
 
 class Api:
     """What was asked (method, path and arguments, headers, bodies), and what is answered."""
 
-    def __init__(self, answer: Callable[[str, Query, Any], Answer]) -> None:
-        self.answer = answer
+    def __init__(self, respond: Callable[[str, Query, Any], ApiResponse]) -> None:
+        self.respond = respond
         self.requests: list[tuple[str, Query]] = []
         self.headers: list[dict[str, str]] = []
         self.bodies: list[bytes] = []
@@ -44,7 +44,7 @@ class Api:
                 api.requests.append((parts.path, query))
                 api.bodies.append(body)
                 api.headers.append({k.lower(): v for k, v in self.headers.items()})
-                status, kind, text = api.answer(parts.path, query, body)
+                status, kind, text = api.respond(parts.path, query, body)
                 data = text.encode()
                 self.send_response(status)
                 self.send_header("Content-Type", kind)
@@ -74,7 +74,7 @@ class Api:
             thread.join()
 
 
-def as_json(value: Any, status: int = 200) -> Answer:
+def as_json(value: Any, status: int = 200) -> ApiResponse:
     return status, "application/json", json.dumps(value)
 
 

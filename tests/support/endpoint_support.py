@@ -85,9 +85,9 @@ class RaftInMemory:
 
 
 class ServerInMemory:
-    """Stands for a `ServerContext`, with the subjects that need no other parts of a server.
+    """Stands for a `ServerContext`, with the subsystems that need no other parts of a server.
 
-    Writes are committed at once.
+    Writes are committed synchronously.
     """
 
     def __init__(self) -> None:
@@ -169,11 +169,11 @@ class ServerInMemory:
             raise result
         return result
 
-    def call(self, method: Method, request: Any, may: Authorizer | None = None) -> Any:
+    def call(self, method: Method, request: Any, permissions: Authorizer | None = None) -> Any:
         endpoint = self.table[method]
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
-        call = Call(may if may is not None else AllowAll(), None)
+        call = Call(permissions if permissions is not None else AllowAll(), None)
         return run_blocking(endpoint.handler(request, call))  # type: ignore[arg-type]
 
 
@@ -181,7 +181,7 @@ def only_ok() -> Authorizer:
     return Only()
 
 
-def may(rules: str) -> Authorizer:
+def authorizer_for(rules: str) -> Authorizer:
     """What a token with these rules may do."""
     return authorizer([parse_rules(rules)], default_allow=False)
 

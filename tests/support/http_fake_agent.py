@@ -34,7 +34,7 @@ class FakeAgent:
         self.index = 7
         self.changed = asyncio.Event()
         self.calls: list[tuple[str, Any]] = []
-        self.answers: dict[str, Any] = {}
+        self.responses: dict[str, Any] = {}
         self.local = LocalState("n1", 0)
         self.access = self.guarded = self.membership = self
         self.registrations = SimpleNamespace(
@@ -50,7 +50,7 @@ class FakeAgent:
             or request.min_query_index
         ):
             return None
-        return self._answer(method, request)
+        return self._response(method, request)
 
     async def rpc(self, method: Method, request: Any) -> Any:
         try:
@@ -59,9 +59,9 @@ class FakeAgent:
         except asyncio.CancelledError:
             self.cancelled += 1
             raise
-        return self._answer(method, request)
+        return self._response(method, request)
 
-    def _answer(self, method: Method, request: Any) -> Any:
+    def _response(self, method: Method, request: Any) -> Any:
         self.calls.append((method, request))
         if getattr(request, "datacenter", "") == "nope":
             raise NoPathToDatacenterError
@@ -76,10 +76,10 @@ class FakeAgent:
             return kv.IndexedKeyList(keys=keys or None, **self._meta())
         if method == methods.KVS_APPLY:
             return self._apply(request)
-        answer = self.answers[method]
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        response = self.responses[method]
+        if isinstance(response, Exception):
+            raise response
+        return response
 
     def _meta(self) -> dict[str, Any]:
         return {"index": self.index, "known_leader": True}
@@ -126,7 +126,11 @@ class FakeAgent:
         return self.local.service(service_id)
 
     async def services_named(self, token: str, name: str) -> Any:
-        return [one for _, one in sorted(self.local.services().items()) if one.service == name]
+        return [
+            service
+            for _, service in sorted(self.local.services().items())
+            if service.service == name
+        ]
 
     async def checks(self, token: str) -> Any:
         return self.local.checks(), False

@@ -31,11 +31,14 @@ from proconsul.settings.acl import AclSettings
 from proconsul.settings.limits import Rates
 from tests.support.configs import changed, runtime_config
 from tests.support.endpoint_support import ServerInMemory
-from tests.support.http_asking import ask
+from tests.support.http_requests import send_request
 
 
 class HttpInMemory:
-    """`ask` answers in the ordinary way, `lookup` from memory. This is also the forwarder's `Forwarding`."""
+    """`send_request` responds in the ordinary way, `lookup` from memory.
+
+    This is also the forwarder's `Forwarding`.
+    """
 
     def __init__(
         self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False
@@ -49,7 +52,7 @@ class HttpInMemory:
         self.context.spawn = None
         tokens = self.tokens = resolver(self.context)
         if has_all_reads:
-            self._add_other_subjects()
+            self._add_other_subsystems()
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
         self.metrics = self.context.metrics
         self.is_leader = self.whole = True
@@ -84,7 +87,7 @@ class HttpInMemory:
         self._api = build_api(agent, config)
         self.cache = ResponseCache(self._api, agent, lambda: self.default_token, bytes_max)
 
-    def _add_other_subjects(self) -> None:
+    def _add_other_subsystems(self) -> None:
         context = self.context
         context.config = changed(context.config, connect_enabled=True)
         others = (
@@ -139,12 +142,14 @@ class HttpInMemory:
 
     async def write(self, path: str, body: object, token: str = "") -> Response:
         """Sends a PUT with a JSON body."""
-        return await ask(self._api, "PUT", f"{path}?token={token}", json.dumps(body).encode())
+        return await send_request(
+            self._api, "PUT", f"{path}?token={token}", json.dumps(body).encode()
+        )
 
-    async def ask(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
-        """Answers in the ordinary way. With `is_stored`, the answer may be remembered."""
+    async def send_request(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
+        """Responds in the ordinary way. With `is_stored`, the response may be cached."""
         request = Request("GET", path.encode(), ("127.0.0.1", 5))
         request.headers = {b"x-consul-token": token.encode()}
         request.received = self.received(path, token) if is_stored else b""
-        answer = self.cache(request)
-        return answer if isinstance(answer, Response) else await answer
+        response = self.cache(request)
+        return response if isinstance(response, Response) else await response

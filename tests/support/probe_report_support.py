@@ -1,4 +1,4 @@
-"""Servers whose answers to `federation/status/overview` a test can set."""
+"""Servers whose responses to `federation/status/overview` a test can set."""
 
 from __future__ import annotations
 

@@ -52,10 +52,13 @@ def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
 
 
 class Servers:
-    """`answers` has an answer or an error by `method`, `method name` or `service.datacenter`. Others hang."""
+    """`responses` has a response or an error by `method`, `method name` or `service.datacenter`.
+
+    Other requests hang.
+    """
 
     def __init__(self) -> None:
-        self.answers: dict[str, Any] = {}
+        self.responses: dict[str, Any] = {}
         self.calls: list[tuple[str, Any]] = []
         self.deleted_tokens: set[str] = set()
         self.unsigned: dict[str, Exception] = {}
@@ -74,10 +77,10 @@ class Servers:
         self.set(methods.ACL_TOKEN_READ, ACLTokenResponse())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
 
-    def set(self, name: str, answer: Any) -> None:
+    def set(self, name: str, response: Any) -> None:
         self.index += 1
-        is_error = isinstance(answer, Exception)
-        self.answers[name] = answer if is_error else replace(answer, index=self.index)
+        is_error = isinstance(response, Exception)
+        self.responses[name] = response if is_error else replace(response, index=self.index)
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -88,17 +91,17 @@ class Servers:
     async def call(self, method: Method, request: Any) -> Any:
         is_health = method == methods.HEALTH_SERVICE_NODES
         name = f"{request.service_name}.{request.datacenter}" if is_health else method
-        if (specific := f"{method} {getattr(request, 'name', '')}") in self.answers:
+        if (specific := f"{method} {getattr(request, 'name', '')}") in self.responses:
             name = specific
         self.calls.append((name, request))
         await asyncio.sleep(0.001)
         while True:
             if request.token in self.deleted_tokens:
                 raise AclNotFoundError
-            if isinstance(answer := self.answers.get(name), Exception):
-                raise answer
-            if answer is not None and answer.index != request.min_query_index:
-                return answer
+            if isinstance(response := self.responses.get(name), Exception):
+                raise response
+            if response is not None and response.index != request.min_query_index:
+                return response
             await self._changed.wait()
 
     async def get(self, request: Any, min_index: int) -> Any:

@@ -30,13 +30,13 @@ class Secondary:
     is_primary: bool = False
     connect: bool = True
     beside_consul: bool = False
-    answers: dict[str, Any] = field(default_factory=dict)
+    responses: dict[str, Any] = field(default_factory=dict)
     entries: tuple[ConfigEntry, ...] = ()
 
     def __post_init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
         self.datacenter = "dc2"
-        self.asked: list[tuple[str, DCSpecificRequest]] = []
+        self.requests: list[tuple[str, DCSpecificRequest]] = []
         self.applied: list[tuple[MessageType, Any]] = []
         self.config = SimpleNamespace(
             identity=SimpleNamespace(primary_datacenter="dc1", is_primary=self.is_primary),
@@ -63,8 +63,8 @@ class Secondary:
     async def call_datacenter(
         self, method: Method, _datacenter: str, request: DCSpecificRequest
     ) -> Any:
-        self.asked.append((method, request))
-        return self.answers[method]
+        self.requests.append((method, request))
+        return self.responses[method]
 
     async def apply(self, type_: MessageType, request: Any, **_options: bool) -> Any:
         self.applied.append((type_, request))

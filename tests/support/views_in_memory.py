@@ -60,7 +60,7 @@ class ClientInMemory:
             access=SimpleNamespace(has_been_valid=bool, accessor=str), core=core,
         )  # fmt: skip
         self.http = copy.copy(server)
-        """Its `ask` and `lookup` go to the client."""
+        """Its `send_request` and `lookup` go to the client."""
         api = build_api(self.agent, runtime_config("c1", acl_enabled=True))
         self.agent.reader = server.reader
         self.http.cache = ResponseCache(api, self.agent, str)

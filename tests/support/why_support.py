@@ -62,7 +62,7 @@ class Datacenter(ServerInMemory):
         self.authorizer: Authorizer = AllowAll()
         self.failure: Exception | None = None
         self.fixed: dict[str, Any] = {methods.CONNECT_CA_ROOTS: ROOTS}
-        """Answers or errors that take the place of endpoints."""
+        """Responses or errors that take the place of endpoints."""
 
     def register(
         self,

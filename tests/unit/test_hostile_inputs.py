@@ -62,13 +62,13 @@ def test_targets_of_checks_are_limited_in_length_and_in_foreign_characters() -> 
 
 
 async def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 302 Found\r\nLocation: " + b"./" * 10_000 + b"\r\n\r\n")
         writer.close()
 
     async def run() -> None:
-        async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
             await probes.http_probe(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
 
     with pytest.raises(probes.ProbeError, match="the redirect is too long"):

@@ -66,5 +66,5 @@ async def test_a_handler_gets_a_body_that_is_sent_in_chunks() -> None:
 
     async with await asyncio.start_server(echo, "127.0.0.1") as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        answer = await http_probe(url, method="POST", body=[b"ab", b"", b"cd", b"ef"])
-    assert (answer.status, bytes(answer.body)) == (200, b"abcdef")
+        response = await http_probe(url, method="POST", body=[b"ab", b"", b"cd", b"ef"])
+    assert (response.status, bytes(response.body)) == (200, b"abcdef")

@@ -30,10 +30,10 @@ def pytest_calls(goal: str) -> list[list[str]]:
 def runs(goal: str, folder: str, marks: set[str]) -> int:
     """Returns how often `make GOAL` runs a test of this folder that has these marks."""
     count = 0
-    for words in pytest_calls(goal):
-        paths = [word for word in words if word.startswith("tests/")]
-        if f"tests/{folder}" in paths or not (paths or f"--ignore=tests/{folder}" in words):
-            expression = dict(itertools.pairwise(words)).get("-m") or "True"
+    for arguments in pytest_calls(goal):
+        paths = [word for word in arguments if word.startswith("tests/")]
+        if f"tests/{folder}" in paths or not (paths or f"--ignore=tests/{folder}" in arguments):
+            expression = dict(itertools.pairwise(arguments)).get("-m") or "True"
             count += eval(expression, {mark: mark in marks for mark in MARKS})
     return count
 

@@ -36,7 +36,7 @@ KEY = re.compile(rb"(BEGIN [A-Z ]*PRIVATE KEY-----\n)(.+?)(?=\n-----END)", re.DO
 
 
 class Tape:
-    """Pairs of a request and its answer, as they passed."""
+    """Pairs of a request and its response, as they passed."""
 
     def __init__(self) -> None:
         self.pairs: list[tuple[bytes, bytes]] = []
@@ -54,7 +54,7 @@ class Tape:
             lock = threading.Condition()
             for work in (
                 (client, server, self._requests, requests, lock),
-                (server, client, self._answers, requests, lock),
+                (server, client, self._responses, requests, lock),
             ):
                 threading.Thread(target=self._pass, args=work, daemon=True).start()
 
@@ -93,7 +93,7 @@ class Tape:
             with lock:
                 requests.append(request)
 
-    def _answers(self, requests: list[bytes], lock: Any) -> Any:
+    def _responses(self, requests: list[bytes], lock: Any) -> Any:
         data = b""
         while True:
             while (end := _values(data, 2)) is None:
@@ -123,8 +123,8 @@ class Consul:
         self.path.mkdir()
         sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
         self.rpc, self.http, self.serf = (s.getsockname()[1] for s in sockets)
-        for one in sockets:
-            one.close()
+        for sock in sockets:
+            sock.close()
         listener = socket.create_server(("127.0.0.1", 0))
         self.proxy = f"127.0.0.1:{listener.getsockname()[1]}"
         threading.Thread(
@@ -161,7 +161,7 @@ class Consul:
             self.process.kill()
             self.process.wait()
 
-    def ask(self, method: str, target: str, body: Any = None) -> tuple[int, bytes]:
+    def send_request(self, method: str, target: str, body: Any = None) -> tuple[int, bytes]:
         """One HTTP request."""
         if body is not None and not isinstance(body, bytes):
             body = json.dumps(body).encode()
@@ -170,14 +170,14 @@ class Consul:
             headers={"X-Consul-Token": self.token},
         )  # fmt: skip
         try:
-            with urllib.request.urlopen(request, timeout=20) as answer:
-                return answer.status, answer.read()
+            with urllib.request.urlopen(request, timeout=20) as response:
+                return response.status, response.read()
         except urllib.error.HTTPError as error:
             return error.code, error.read()
 
     def leads(self) -> bool:
         try:
-            return self.ask("GET", "/v1/agent/self")[1].find(b'"leader":"true"') >= 0
+            return self.send_request("GET", "/v1/agent/self")[1].find(b'"leader":"true"') >= 0
         except OSError:
             return False
 
@@ -193,17 +193,17 @@ def _until(check: Any, seconds: float = 60) -> None:
 def _peers(leader: Consul, other: Consul) -> None:
     """Only who has a log takes this file; the other one learns from the leader."""
     (leader.path / "data/raft/peers.json").write_text(
-        json.dumps([{"id": one.id, "address": one.proxy} for one in (leader, other)])
+        json.dumps([{"id": server.id, "address": server.proxy} for server in (leader, other)])
     )
 
 
 def _named(pairs: list[tuple[bytes, bytes]]) -> dict[str, dict[str, str]]:
     """One pair of every kind, by a name that says what it is."""
     found: dict[str, tuple[bytes, bytes]] = {}
-    for request, answer in pairs:
+    for request, response in pairs:
         body = msgpack.unpackb(request[1:], raw=True)
         unpacker = msgpack.Unpacker(raw=True)
-        unpacker.feed(answer)
+        unpacker.feed(response)
         unpacker.unpack()
         reply = unpacker.unpack() or {}
         entries = body.get(b"Entries")
@@ -225,10 +225,10 @@ def _named(pairs: list[tuple[bytes, bytes]]) -> dict[str, dict[str, str]]:
         if request[0] == 0 and not reply.get(b"Success"):
             name += " refused"
         if name not in found or len(request) < len(found[name][0]):
-            found[name] = (request, answer)
+            found[name] = (request, response)
     return {
-        name: {"request": request.hex(), "response": answer.hex()}
-        for name, (request, answer) in sorted(found.items())
+        name: {"request": request.hex(), "response": response.hex()}
+        for name, (request, response) in sorted(found.items())
     }
 
 
@@ -265,9 +265,12 @@ def main(binary: str) -> None:
             one.start(bootstrap=True)
             _until(one.leads)
             _until(
-                lambda: b"MinQuorum" in one.ask("GET", "/v1/operator/autopilot/configuration")[1]
+                lambda: (
+                    b"MinQuorum"
+                    in one.send_request("GET", "/v1/operator/autopilot/configuration")[1]
+                )
             )
-            _until(lambda: b"Active" in one.ask("GET", "/v1/connect/ca/roots")[1])
+            _until(lambda: b"Active" in one.send_request("GET", "/v1/connect/ca/roots")[1])
             one.stop()
             _peers(one, two)
             one.start()
@@ -275,7 +278,7 @@ def main(binary: str) -> None:
             _until(one.leads)
             _until(lambda: tape.snapshots)
             drive(one)
-            _, archive = one.ask("GET", "/v1/snapshot")
+            _, archive = one.send_request("GET", "/v1/snapshot")
             with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
                 state = tar.extractfile("state.bin").read()  # type: ignore[union-attr]
             log = _log(tape.pairs)

@@ -19,7 +19,7 @@ class Server(Protocol):
 
     token: str
 
-    def ask(self, method: str, target: str, body: Any = None) -> tuple[int, bytes]: ...
+    def send_request(self, method: str, target: str, body: Any = None) -> tuple[int, bytes]: ...
 
 
 def drive(server: Server) -> None:
@@ -40,15 +40,15 @@ def drive(server: Server) -> None:
 
 
 def _json(server: Server, method: str, target: str, body: Any = None) -> Any:
-    status, answer = server.ask(method, target, body)
+    status, response = server.send_request(method, target, body)
     if status != 200:
-        raise SystemExit(f"{method} {target}: {status} {answer!r}")
-    return json.loads(answer) if answer else None
+        raise SystemExit(f"{method} {target}: {status} {response!r}")
+    return json.loads(response) if response else None
 
 
 def _refused(server: Server, method: str, target: str, body: Any = None) -> None:
-    status, answer = server.ask(method, target, body)
-    print("refused:", method, target, status, answer)
+    status, response = server.send_request(method, target, body)
+    print("refused:", method, target, status, response)
     if status == 200:
         raise SystemExit(f"{method} {target} was to be refused")
 

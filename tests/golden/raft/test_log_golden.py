@@ -1,7 +1,7 @@
 """A log that real Consul 1.8.7 wrote, with every command it can be made to write, applied by us.
 
 Our state must then have the records of Consul's own snapshot, field by field, and what Consul
-refused must be refused with its words.
+refused must be refused with its messages.
 """
 
 from __future__ import annotations
@@ -182,7 +182,7 @@ def test_restoring_and_writing_a_snapshot_loses_nothing() -> None:
         assert _records(b"".join(fsm.snapshot())) == _records(state)
 
 
-def test_what_consul_refused_is_refused_with_its_words() -> None:
+def test_commands_that_consul_refused_are_refused_with_its_message() -> None:
     _, results = _apply()
     refused = [str(result) for result in results.values() if isinstance(result, Exception)]
     assert [text.partition(" (ID")[0] for text in refused] == [

@@ -26,11 +26,11 @@ def test_round_trip(name: str) -> None:
     request = raft.decode_request(wire[0], unpack(wire[1:]))
     assert raft.encode_request(request) == wire
 
-    answer = bytes.fromhex(MESSAGES[name]["response"])
-    offset = size_of_first(answer)
-    assert unpack(answer[:offset]) == b""
-    response = raft.decode_response(request, unpack(answer[offset:]))
-    assert raft.encode_response(response) == answer
+    result = bytes.fromhex(MESSAGES[name]["response"])
+    offset = size_of_first(result)
+    assert unpack(result[:offset]) == b""
+    response = raft.decode_response(request, unpack(result[offset:]))
+    assert raft.encode_response(response) == result
 
 
 def test_configuration_inside_an_entry() -> None:
@@ -44,7 +44,7 @@ def test_configuration_inside_an_entry() -> None:
     assert raft.encode_configuration(configuration) == entry.data
 
 
-def test_heartbeat_is_told_apart() -> None:
+def test_heartbeat_is_distinguished() -> None:
     def decode(name: str) -> raft.AppendEntriesRequest:
         wire = bytes.fromhex(MESSAGES[name]["request"])
         request = raft.decode_request(0, unpack(wire[1:]))

@@ -18,16 +18,16 @@ class Api:
         self.agent, self.token = agent, token
 
     def __call__(self, method: str, target: str, body: Any = None, timeout: float = 15.0) -> Any:
-        """The answer as JSON, or as text; whatever the status."""
+        """The response as JSON, or as text; whatever the status."""
         mark = "&" if "?" in target else "?"
         token = f"{mark}token={self.token}" if self.token else ""
-        status, _, answer = self.agent.request(method, target + token, body, timeout)
+        status, _, response = self.agent.request(method, target + token, body, timeout)
         if status != 200:
-            print(method, target, status, answer[:120])
+            print(method, target, status, response[:120])
         try:
-            return json.loads(answer)
+            return json.loads(response)
         except ValueError:
-            return answer.decode()
+            return response.decode()
 
     def cli(self, *args: str) -> str:
         """A command of the real program against this agent."""

@@ -71,12 +71,12 @@ class Recorder:
         deadline = asyncio.get_running_loop().time() + 700
         vector = {"method": method, "request": body.hex()}
         try:
-            answer = await self._pool.rpc(self._to, method, body, deadline)
+            response = await self._pool.rpc(self._to, method, body, deadline)
         except RemoteError as error:
             self._keep({**vector, "error": str(error)})
             raise ProconsulError(str(error)) from error
-        self._keep({**vector, "response": answer.hex()})
-        return [answer]
+        self._keep({**vector, "response": response.hex()})
+        return [response]
 
     async def ask_itself(self) -> None:
         """What no real agent asks although a server answers it."""

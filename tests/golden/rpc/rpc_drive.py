@@ -318,8 +318,8 @@ def coordinates(api: Api, _: Api) -> None:
 
 def federation(api: Api, second: Api) -> None:
     """FederationState, with gateways in both datacenters."""
-    for one, name in ((api, "dc1"), (second, "dc2")):
-        one(
+    for item, name in ((api, "dc1"), (second, "dc2")):
+        item(
             "PUT",
             "/v1/agent/service/register",
             {

@@ -139,7 +139,7 @@ def again(data: bytes, type_: Any) -> list[str]:
 
 
 @pytest.mark.parametrize("method", sorted({v["method"] for v in VECTORS}))
-def test_what_real_agents_say_is_said_again_byte_for_byte(method: str) -> None:
+def test_messages_of_real_agents_are_encoded_again_byte_for_byte(method: str) -> None:
     signature = METHODS[method]
     found: list[str] = []
     for vector in (v for v in VECTORS if v["method"] == method):

@@ -40,11 +40,11 @@ class Servers:
         self.tokens = {"s": TOKEN, "anonymous": ACLToken(accessor_id="anon")}
         self.policies = {"p": POLICY}
         self.roles: dict[str, ACLRole] = {}
-        self.asked: list[str] = []
+        self.requests: list[str] = []
         self.failure: Exception | None = None
         self.source_datacenter = "dc1"
         self.index_without: int | None = None
-        """The index of answers without a token; None if an unknown token is an error."""
+        """The index of responses without a token; None if an unknown token is an error."""
         self.next_token: ACLToken | None = None
         """What the token becomes before its policies are asked for, which is refused then."""
 
@@ -52,7 +52,7 @@ class Servers:
         self.gives_policies.set()
 
     async def call(self, method: Method, request: Any) -> Any:
-        self.asked.append(method)
+        self.requests.append(method)
         await asyncio.sleep(0)
         if method == methods.ACL_POLICY_RESOLVE:
             await self.gives_policies.wait()
@@ -97,11 +97,11 @@ class World:
         return (await self.resolver.resolve(secret)).key_read("k")
 
 
-async def test_a_token_is_asked_for_once_and_then_known_until_its_time_is_over() -> None:
+async def test_a_token_is_requested_once_and_then_known_until_its_time_is_over() -> None:
     world = World()
     assert world.resolver.known("s") is None
     assert await asyncio.gather(*(world.reads() for _ in range(5))) == [True] * 5
-    assert sorted(world.servers.asked, key=str) == [
+    assert sorted(world.servers.requests, key=str) == [
         methods.ACL_POLICY_RESOLVE,
         methods.ACL_TOKEN_READ,
     ]
@@ -109,7 +109,7 @@ async def test_a_token_is_asked_for_once_and_then_known_until_its_time_is_over()
     world.now += 31
     assert world.resolver.known("s") is None
     assert await world.reads()
-    assert len(world.servers.asked) == 4
+    assert len(world.servers.requests) == 4
 
 
 async def test_tokens_with_equal_rules_get_the_same_authorizer() -> None:
@@ -124,13 +124,13 @@ async def test_roles_bring_their_policies_and_identities() -> None:
         id="r", policies=[ACLLink("p")], service_identities=[ACLServiceIdentity("web")]
     )
     world.servers.tokens["t"] = ACLToken(secret_id="t", roles=[ACLLink("r")])
-    may = await world.resolver.resolve("t")
-    assert may.key_read("k")
-    assert may.service_write("web-sidecar-proxy")
-    assert not may.service_write("api")
+    authorizer = await world.resolver.resolve("t")
+    assert authorizer.key_read("k")
+    assert authorizer.service_write("web-sidecar-proxy")
+    assert not authorizer.service_write("api")
 
 
-async def test_others_have_their_turn_while_long_rules_are_read_which_no_request_pays_for() -> None:
+async def test_others_are_scheduled_while_long_rules_are_read_which_no_request_pays_for() -> None:
     world = World()
     budget_s.set(0.0)
     rules = "\n".join(f'key "{n}" {{ policy = "read" }}' for n in range(3000))
@@ -201,7 +201,7 @@ async def test_a_local_token_of_another_datacenter_is_refused() -> None:
         ("async-cache", True, False),
     ],
 )
-async def test_when_nobody_answers_the_down_policy_decides(
+async def test_when_nobody_responds_the_down_policy_decides(
     down_policy: str, cached: bool, fresh: bool
 ) -> None:
     world = World(down_policy=down_policy)
@@ -213,14 +213,14 @@ async def test_when_nobody_answers_the_down_policy_decides(
     assert await world.reads("t") is fresh
 
 
-async def test_async_cache_answers_from_what_is_old_and_asks_behind_it() -> None:
+async def test_async_cache_serves_the_old_entry_and_refreshes_in_the_background() -> None:
     world = World(down_policy="async-cache")
     assert await world.reads()
     world.servers.tokens.clear()
     world.now += 100
     assert world.resolver.known("s") is not None
     with pytest.raises(errors.AclNotFoundError):  # noqa: PT012
-        while True:  # until the answer is there; `play` bounds it
+        while True:  # until the response is there; `play` bounds it
             await world.resolver.resolve("s")
             await asyncio.sleep(0.001)
 
@@ -240,14 +240,14 @@ async def test_a_token_that_lost_a_policy_meanwhile_is_looked_up_again() -> None
     world = World()
     world.servers.tokens["s"], world.servers.next_token = TOKEN, ACLToken(secret_id="s")
     assert not await world.reads()
-    assert world.servers.asked == [
+    assert world.servers.requests == [
         methods.ACL_TOKEN_READ,
         methods.ACL_POLICY_RESOLVE,
         methods.ACL_TOKEN_READ,
     ]
 
 
-async def test_who_needs_more_does_not_take_the_answer_to_less() -> None:
+async def test_a_larger_request_does_not_share_the_response_to_a_smaller_one() -> None:
     """One policy is too old and asked for; while that takes its time the other grows old, too."""
     world = World()
     servers = world.servers
@@ -261,9 +261,9 @@ async def test_who_needs_more_does_not_take_the_answer_to_less() -> None:
     assert not await world.reads()
     world.now += 20
     servers.gives_policies.clear()
-    calls = len(servers.asked)
+    calls = len(servers.requests)
     first = asyncio.ensure_future(world.reads())
-    while len(servers.asked) == calls:  # noqa: ASYNC110
+    while len(servers.requests) == calls:  # noqa: ASYNC110
         await asyncio.sleep(0)
     world.now += 20
     second = asyncio.ensure_future(world.reads())
@@ -273,7 +273,7 @@ async def test_who_needs_more_does_not_take_the_answer_to_less() -> None:
     assert not any(await asyncio.gather(first, second))
 
 
-async def test_that_nobody_answers_is_told_once_in_a_while(
+async def test_unreachable_servers_are_reported_once_in_a_while(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     world = World()

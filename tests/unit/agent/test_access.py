@@ -106,8 +106,8 @@ def lacks(resource: str, name: str, level: str = "write") -> str:
 PROXY = service(
     "web", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig(destination_service_name="db")
 )
-Ask = Callable[[Access, str], Awaitable[None]]
-CASES: list[tuple[Ask, dict[str, str]]] = [
+Operation = Callable[[Access, str], Awaitable[None]]
+CASES: list[tuple[Operation, dict[str, str]]] = [
     (lambda a, t: a.require_service_write(t, service("web")),
      {"web": "", "db": lacks("service", "web")}),
     (lambda a, t: a.require_service_write(t, service("db", id="web1")),
@@ -141,21 +141,23 @@ CASES: list[tuple[Ask, dict[str, str]]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("ask", "answers"), CASES)
-async def test_who_may_what(ask: Ask, answers: dict[str, str]) -> None:
+@pytest.mark.parametrize(("operation", "responses"), CASES)
+async def test_each_operation_needs_its_permissions(
+    operation: Operation, responses: dict[str, str]
+) -> None:
     access = world()
-    for token, refusal in answers.items():
+    for token, refusal in responses.items():
         if not refusal:
-            await ask(access, token)
+            await operation(access, token)
             continue
         with pytest.raises(errors.PermissionDeniedError) as caught:
-            await ask(access, token)
+            await operation(access, token)
         cause = "" if refusal == "-" else f": {refusal}"
         assert str(caught.value) == f"Permission denied{cause}"
-    await ask(world(enabled=False), "whatever")
+    await operation(world(enabled=False), "whatever")
 
 
-async def test_whether_a_hidden_service_or_check_exists_is_not_told() -> None:
+async def test_whether_a_hidden_service_or_check_exists_is_not_revealed() -> None:
     access = world()
     for authorize, there in (
         (access.authorize_service_update, "web1"),
@@ -185,7 +187,7 @@ async def test_only_what_may_be_read_is_shown() -> None:
     access = world()
     assert list((await access.services("web")).rows) == ["web1"]
     assert list((await access.services("db")).rows) == []
-    assert [one.id for one in await access.services_named("web", "web")] == ["web1"]
+    assert [item.id for item in await access.services_named("web", "web")] == ["web1"]
     with pytest.raises(errors.PermissionDeniedError):
         await access.services_named("db", "web")
     assert list((await access.checks("web")).rows) == ["up"]
@@ -209,7 +211,7 @@ async def test_tokens_that_are_none(token: str, error: type[Exception]) -> None:
         await world().authorizer(token)
 
 
-async def test_what_is_not_registered_cannot_be_changed() -> None:
+async def test_unregistered_services_and_checks_cannot_be_changed() -> None:
     access = world()
     with pytest.raises(UnknownIdError, match='Unknown service ID "nope"'):
         await run_check(access, "web", access.authorize_service_update, "nope")

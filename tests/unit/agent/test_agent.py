@@ -97,7 +97,7 @@ def _server(agent: Agent) -> Server:
     return agent.core.server
 
 
-async def test_what_keeps_a_registration_waiting_keeps_nobody_else(
+async def test_a_waiting_registration_delays_no_other_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither the event loop with the disk, nor others' registrations with the permissions of a token."""
@@ -270,7 +270,7 @@ async def test_the_first_comparison_waits_for_the_first_probes(
             assert 0.04 <= begun[-1] - started < 10
 
 
-async def test_what_a_reload_changes_reaches_catalog_and_limits() -> None:
+async def test_reloaded_settings_reach_catalog_and_limits() -> None:
     first, second = _agent("s1"), _agent("c1", server=False)
     async with _running(first, second):
         server, plain = _server(first), second.core
@@ -339,7 +339,7 @@ async def test_clients_register_through_servers_and_send_their_coordinates() -> 
         await until(lambda: server.store.catalog.node("c1").value is None)
 
 
-async def test_a_leave_is_answered_when_it_is_done_and_asked_for_once() -> None:
+async def test_a_leave_is_answered_when_it_is_done_and_requested_once() -> None:
     agent = _agent("c1", server=False)
     calls = []
     async with _running(agent):
@@ -350,17 +350,17 @@ async def test_a_leave_is_answered_when_it_is_done_and_asked_for_once() -> None:
             await done.wait()
 
         agent.core.leave = slow  # type: ignore[method-assign]
-        asked = [asyncio.ensure_future(agent.leave("")) for _ in range(2)]
+        requests = [asyncio.ensure_future(agent.leave("")) for _ in range(2)]
         await until(lambda: calls)
-        assert not any(one.done() for one in asked)
+        assert not any(request.done() for request in requests)
         assert not agent.stopped.is_set()
         done.set()
-        await asyncio.gather(*asked)
+        await asyncio.gather(*requests)
         await agent.stopped.wait()
     assert calls == [1]
 
 
-async def test_a_leave_that_fails_still_ends_the_agent() -> None:
+async def test_a_leave_that_fails_still_stops_the_agent() -> None:
     agent = _agent("c1", server=False)
     async with _running(agent):
 
@@ -375,7 +375,7 @@ async def test_a_leave_that_fails_still_ends_the_agent() -> None:
 async def test_a_new_leaders_event_makes_an_agent_compare_everything(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Soon, though not at once: all agents hear it at the same time."""
+    """Soon, though not immediately: all agents hear it at the same time."""
     monkeypatch.setattr("proconsul.agent.sync.anti_entropy.STAGGER_S", 0.05)
     agent = _agent("s1")
     agent.anti_entropy._cluster_size = lambda: 1  # its gossip pool is not started
@@ -396,7 +396,7 @@ async def test_a_new_leaders_event_makes_an_agent_compare_everything(
     await agent.aclose()
 
 
-async def test_what_the_catalog_has_otherwise_is_fixed_after_it(
+async def test_differences_in_the_catalog_are_fixed_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("proconsul.agent.sync.anti_entropy.STAGGER_S", 0.05)
@@ -419,4 +419,4 @@ async def test_what_the_catalog_has_otherwise_is_fixed_after_it(
 
 def _services(server: Server) -> set[str]:
     found = server.store.catalog.node_services("s1").value
-    return {one.service for one in (found.services or {}).values()} if found else set()
+    return {service.service for service in (found.services or {}).values()} if found else set()

@@ -15,34 +15,36 @@ from proconsul.testing.certs import TestAuthority
 HOUR_S = 3600.0
 
 
-async def test_from_a_renewal_to_the_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.INFO)
     authority = TestAuthority(tmp_path)  # whose certificates live 48 hours, 24 of them from now on
     pems = [Path(authority.issue(n, [n]).certificate).read_text() for n in ("first", "second")]
     metrics, now, shown = Metrics(), time.time(), [pems[0]]
-    moment = [now]
-    watch = CertificateWatch(metrics, lambda: moment[0])
+    clock = [now]
+    watch = CertificateWatch(metrics, lambda: clock[0])
     watch.uses.append(Use("agent TLS", AGENT_METRIC, "renew it", lambda: shown[0]))
 
-    async def said(at: float) -> list[str]:
-        moment[0] = at
+    async def logged(at: float) -> list[str]:
+        clock[0] = at
         caplog.clear()
         await watch.look()
         return [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
 
-    (line,) = await said(now)
+    (line,) = await logged(now)
     assert line.startswith("INFO certificate in use: use=agent TLS subject=CN=first valid_until=20")
     assert f"{AGENT_METRIC.replace('.', '_')} 86" in metrics.prometheus()  # 24 hours in seconds
-    assert await said(now + HOUR_S) == []
-    (line,) = await said(now + 10 * HOUR_S)  # less than 40 % of its life is left
+    assert await logged(now + HOUR_S) == []
+    (line,) = await logged(now + 10 * HOUR_S)  # less than 40 % of its life is left
     assert line.startswith("WARNING certificate ends soon: use=agent TLS subject=CN=first")
     assert line.endswith("renew it")
-    assert await said(now + 11 * HOUR_S) == [], "once a day"
+    assert await logged(now + 11 * HOUR_S) == [], "once a day"
     assert watch.report()[0]["EndsSoon"]
-    (line,) = await said(now + 35 * HOUR_S)
+    (line,) = await logged(now + 35 * HOUR_S)
     assert line.startswith("ERROR certificate has expired")
 
     shown[0] = pems[1]
-    (line,) = await said(now)
+    (line,) = await logged(now)
     assert "subject=CN=second" in line
     assert not watch.report()[0]["EndsSoon"]

@@ -1,4 +1,4 @@
-"""A client that has just started knows no server: calls wait for one instead of failing at once."""
+"""A client that has just started knows no server: calls wait for one instead of failing immediately."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_a_call_waits_until_a_server_is_found() -> None:
         await server.aclose()
 
 
-async def test_without_a_server_the_call_ends_in_consuls_words() -> None:
+async def test_without_a_server_the_call_fails_with_consuls_message() -> None:
     """It counts once, and as a failure (Consul #19721)."""
     asking = client("c1", rpc_hold_timeout_s=0.1)
     try:

@@ -33,16 +33,16 @@ ENOUGH = 5
 async def test_failures_are_reported_once(
     failure: Exception, line: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    asked = 0
+    request_count = 0
     with caplog.at_level(logging.DEBUG):
         done = asyncio.Event()
 
         async def call(method: Method, request: Any) -> None:
-            nonlocal asked
+            nonlocal request_count
             assert method == methods.COORDINATE_UPDATE
             assert request.node == "n1"
-            asked += 1
-            if asked == ENOUGH:
+            request_count += 1
+            if request_count == ENOUGH:
                 done.set()
             raise failure
 

@@ -24,7 +24,7 @@ class Servers:
     """The pool of a client with the servers `a`, `b` and `consul`."""
 
     def __init__(self) -> None:
-        self.leader, self.silent, self.asked, self.aborted = "a", "", 0, list[str]()
+        self.leader, self.silent, self.requests, self.aborted = "a", "", 0, list[str]()
         router = Router("dc1", random.Random(0))
         for name in ("a", "b", "consul"):
             router.add_server(
@@ -33,7 +33,7 @@ class Servers:
         self.route = LeaderRoute("dc1", router, cast("Any", self))
 
     async def rpc(self, to: Destination, _method: str, _body: bytes, deadline: float) -> bytes:
-        self.asked += 1
+        self.requests += 1
         if not await self.is_responsive(to, deadline):
             raise DeadlineError("timeout")
         return encode(f"{self.leader}:1")
@@ -62,8 +62,8 @@ async def servers() -> AsyncIterator[Servers]:
 async def test_only_a_busy_client_looks_for_the_leader(servers: Servers) -> None:
     assert await servers.route_after(100) == "a"
     await asyncio.sleep(30)
-    servers.asked = 0
-    assert (await servers.route_after(20), servers.asked) == ("", 0)
+    servers.requests = 0
+    assert (await servers.route_after(20), servers.requests) == ("", 0)
 
 
 @pytest.mark.parametrize(

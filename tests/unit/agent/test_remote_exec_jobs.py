@@ -26,15 +26,15 @@ class Store:
 
     def __init__(self, spec: dict[str, Any] | None, *, refuses: str = "") -> None:
         self.keys: dict[str, bytes] = {}
-        self.asked: list[bool] = []
+        self.requests: list[bool] = []
         self._spec, self._refuses = spec, refuses
 
     async def __call__(self, method: Method, request: Any) -> Any:
         assert request.token == "t"
         if method == methods.KVS_GET:
             assert request.key == "_rexec/s1/job"
-            self.asked.append(request.allow_stale)
-            if self._spec is None or len(self.asked) == 1:
+            self.requests.append(request.allow_stale)
+            if self._spec is None or len(self.requests) == 1:
                 return IndexedDirEntries()
             return IndexedDirEntries(
                 entries=[DirEntry.of(request.key, json.dumps(self._spec).encode())]
@@ -61,9 +61,9 @@ async def run(spec: dict[str, Any] | None, **settings: str) -> Store:
         {"Script": base64.b64encode(b"#!/bin/sh\necho one\necho two >&2\nexit 3\n").decode()},
     ],
 )
-async def test_a_job_is_acknowledged_run_and_told(spec: dict[str, Any]) -> None:
+async def test_a_job_is_acknowledged_run_and_reported(spec: dict[str, Any]) -> None:
     store = await run({**spec, "Wait": 2_000_000_000})
-    assert store.asked == [True, False], "any server first, then the leader"
+    assert store.requests == [True, False], "any server first, then the leader"
     assert store.keys == {"ack": b"", "out/00000": b"one\ntwo\n", "exit": b"3"}
 
 
@@ -79,7 +79,7 @@ async def test_much_output_comes_in_chunks_and_silence_is_a_heartbeat() -> None:
     assert store.keys["exit"] == b"0"
 
 
-async def test_what_cannot_be_run_is_told_as_255() -> None:
+async def test_a_command_that_cannot_be_run_exits_with_255() -> None:
     assert (await run({"Args": ["/no/such/program"]})).keys == {"ack": b"", "exit": b"255"}
 
 
@@ -88,7 +88,7 @@ async def test_no_job_no_acknowledgement(spec: dict[str, Any] | None) -> None:
     assert (await run(spec)).keys == {}
 
 
-async def test_a_session_that_is_gone_ends_the_command() -> None:
+async def test_a_session_that_is_gone_stops_the_command() -> None:
     assert (await run({"Command": "sleep 60", "Wait": 100_000_000}, refuses="/out/")).keys == {
         "ack": b"", "exit": b"255",
     }  # fmt: skip

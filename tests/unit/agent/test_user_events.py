@@ -36,7 +36,7 @@ class Service(NamedTuple):
     tags: list[str] | None = None
 
 
-def said(event: FiredEvent, ltime: int = 1) -> GossipEvent:
+def gossiped(event: FiredEvent, ltime: int = 1) -> GossipEvent:
     return GossipEvent(ltime, f"consul:event:{event.name}", encode_event(event), False)
 
 
@@ -73,7 +73,7 @@ async def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> No
     services = [Service("db"), Service("web", ["v1", "x"])]
     events = UserEvents("n1", lambda: services, None)
     changed = events.changed()
-    events.receive(said(event(**filters)))
+    events.receive(gossiped(event(**filters)))
     await until(lambda: not events._waiting)
     assert bool(events.recent()) is changed.is_set() is meant
 
@@ -82,11 +82,11 @@ async def test_filters_are_applied_in_steps_and_events_keep_their_order() -> Non
     running_scheduler().clock = itertools.count().__next__  # each step uses up its slice
     events = UserEvents("n1", list, None)
     for ltime in range(20):
-        events.receive(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
+        events.receive(gossiped(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
     await until(lambda: len(events.recent()) == 20)
     assert [heard.ltime for heard in events.recent()] == list(range(20))
     for _ in range(2 * WAITING_MAX):
-        events.receive(said(event(node_filter="n")))
+        events.receive(gossiped(event(node_filter="n")))
     assert len(events._waiting) == WAITING_MAX
 
 
@@ -96,7 +96,7 @@ def test_only_users_events_are_kept_and_only_the_last() -> None:
     events.receive(GossipEvent(1, "consul:event:x", b"\xc1", False))
     assert not events.recent()
     for ltime in range(EVENTS_MAX + 3):
-        events.receive(said(event(), ltime))
+        events.receive(gossiped(event(), ltime))
     assert [heard.ltime for heard in events.recent()] == list(range(3, EVENTS_MAX + 3))
 
 
@@ -104,9 +104,9 @@ def test_commands_are_run_or_ignored_but_never_listed() -> None:
     run: list[FiredEvent] = []
     for remote_exec in (run.append, None):
         events = UserEvents("n1", list, remote_exec)
-        events.receive(said(event(REMOTE_EXEC)))
+        events.receive(gossiped(event(REMOTE_EXEC)))
         assert not events.recent()
-    assert [one.name for one in run] == [REMOTE_EXEC]
+    assert [item.name for item in run] == [REMOTE_EXEC]
 
 
 @pytest.mark.parametrize("wrong", ["", "x" * 36, ID[:-1], ID + "0", ID.replace("b", "z")])
@@ -127,7 +127,7 @@ def test_an_event_without_a_proper_id_is_malformed(wrong: str) -> None:
         (event(service_filter="*"), "Invalid service filter: error parsing regexp: missing"),
     ],
 )
-def test_what_must_not_be_fired(wrong: FiredEvent, text: str) -> None:
+def test_invalid_events_are_refused(wrong: FiredEvent, text: str) -> None:
     with pytest.raises(DomainError) as caught:
         check_event(wrong)
     assert str(caught.value).startswith(text)

@@ -22,8 +22,8 @@ connect { enabled = true ca_provider = "consul" ca_config { private_key = "XXXXX
 
 def shown(*argv: str) -> dict[str, Any]:
     """What an agent with these flags shows, after it went through JSON."""
-    one = Interface("eth0", ipaddress.ip_address("10.0.0.5"), True)
-    config = load_config(argv, interfaces=lambda: [one], hostname=lambda: "host1").config
+    first = Interface("eth0", ipaddress.ip_address("10.0.0.5"), True)
+    config = load_config(argv, interfaces=lambda: [first], hostname=lambda: "host1").config
     found: dict[str, Any] = json.loads(json.dumps(debug_config(config)))
     return found
 
@@ -59,7 +59,7 @@ def test_no_secret_is_shown() -> None:
     assert config["ConnectCAConfig"]["LeafCertTTL"] == "72h"
 
 
-def test_where_logs_and_metrics_go_is_shown() -> None:
+def test_the_destinations_of_logs_and_metrics_are_shown() -> None:
     telemetry = (
         'statsd_address = "10.0.0.1:8125" statsite_address = "10.0.0.2:8125" '
         'dogstatsd_addr = "10.0.0.3:8125" dogstatsd_tags = ["a:b"] disable_hostname = true'

@@ -1,4 +1,4 @@
-"""When an agent counts as joined, which is when systemd is told that it is ready."""
+"""When an agent counts as joined, which is when systemd is notified that it is ready."""
 
 from __future__ import annotations
 

@@ -78,7 +78,9 @@ def test_tls_versions_and_cipher_suites_hold_for_all_ports(tmp_path: Path) -> No
     config = configured(f'{given} tls_cipher_suites = "{suite}"')
     between_agents = TlsContexts(tls_config(config))
     for context in (between_agents.client(), https_context(config.tls_https)):
-        older = {one["name"] for one in context.get_ciphers() if one["protocol"] != "TLSv1.3"}
+        older = {
+            cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3"
+        }
         assert older == {"ECDHE-ECDSA-AES256-GCM-SHA384"}
     config = configured(f'{given} tls_min_version = "tls13"')
     assert https_context(config.tls_https).minimum_version is ssl.TLSVersion.TLSv1_3

@@ -79,7 +79,7 @@ class Agent:
     def __init__(self) -> None:
         self.metrics = Metrics()
         self.values = [b"one", b"two"]
-        self.asked: list[str] = []
+        self.requests: list[str] = []
 
     def try_rpc(self, _method: Method, _request: Any) -> None:
         return None
@@ -93,24 +93,24 @@ class Agent:
         return IndexedDirEntries(entries=[entry], index=index, known_leader=True)
 
 
-async def test_the_agent_is_asked_within_the_process(tmp_path: Path) -> None:
-    told = tmp_path / "told"
-    script = f"cat >> {told}; echo $CONSUL_INDEX >> {told}"
+async def test_the_agent_is_queried_within_the_process(tmp_path: Path) -> None:
+    reported = tmp_path / "told"
+    script = f"cat >> {reported}; echo $CONSUL_INDEX >> {reported}"
     api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
     async with TaskScope("test") as scope:
         watches = Watches(api, scope)
         watches.run([parsed(args=["sh", "-c", script], token="t")])
         async with asyncio.timeout(20):
-            while not (told.exists() and told.read_text().endswith("2\n")):  # noqa: ASYNC110
+            while not (reported.exists() and reported.read_text().endswith("2\n")):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         watches.run([])
-    lines = told.read_text().splitlines()
+    lines = reported.read_text().splitlines()
     values = [base64.b64decode(json.loads(line)["Value"]) for line in lines[::2]]
     assert (values, lines[1::2]) == ([b"one", b"two"], ["1", "2"])
 
 
 async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) -> None:
-    told, other = tmp_path / "told", tmp_path / "other"
+    reported, other = tmp_path / "told", tmp_path / "other"
     api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]
 
     def plan(file: Path) -> Plan:
@@ -126,16 +126,16 @@ async def test_a_reload_runs_no_handler_again_for_what_it_knows(tmp_path: Path) 
 
     async with TaskScope("test") as scope:
         watches = Watches(api, scope)
-        watches.run([plan(told)])
-        await written(told)
-        watches.run([plan(told), plan(other)])  # as parsed anew at a reload
+        watches.run([plan(reported)])
+        await written(reported)
+        watches.run([plan(reported), plan(other)])  # as parsed anew at a reload
         await written(other)
         assert len(scope) == 2
-    assert told.read_text() == "1\n2\n"
+    assert reported.read_text() == "1\n2\n"
 
 
 @pytest.mark.parametrize("url", ["http://[::1:1/", "http://127.0.0.1:99999/", "nonsense"])
-async def test_a_url_that_is_none_does_not_end_the_watch(
+async def test_a_url_that_is_none_does_not_stop_the_watch(
     url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     api = build_api(Agent(), runtime_config())  # type: ignore[arg-type]

@@ -12,25 +12,25 @@ import pytest
 
 
 class Agent:
-    """Answers by path (and by "METHOD path" before that), remembers what it was asked.
+    """Responds by path (and by "METHOD path" before that), remembers what it was asked.
 
     A response is a status and a body: bytes, text, or what becomes JSON.
     """
 
     def __init__(self) -> None:
-        self.answers: dict[str, tuple[int, object]] = {}
+        self.responses: dict[str, tuple[int, object]] = {}
         self.requests: list[tuple[str, str, bytes, str]] = []
         """Method, target, body, token."""
         agent = self
 
         class Handler(BaseHTTPRequestHandler):
-            def answer(self) -> None:
+            def respond(self) -> None:
                 body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
                 token = self.headers.get("X-Consul-Token", "")
                 agent.requests.append((self.command, self.path, body, token))
                 path = self.path.partition("?")[0]
-                anyhow = agent.answers.get(path, (200, True))
-                status, value = agent.answers.get(f"{self.command} {path}", anyhow)
+                anyhow = agent.responses.get(path, (200, True))
+                status, value = agent.responses.get(f"{self.command} {path}", anyhow)
                 data = value.encode() if isinstance(value, str) else value
                 data = data if isinstance(data, bytes) else json.dumps(data).encode()
                 self.send_response(status)
@@ -39,7 +39,7 @@ class Agent:
                 self.end_headers()
                 self.wfile.write(data)
 
-            do_GET = do_PUT = do_POST = do_DELETE = answer
+            do_GET = do_PUT = do_POST = do_DELETE = respond
 
             def log_message(self, *args: object) -> None:
                 """Quiet."""
@@ -49,16 +49,16 @@ class Agent:
 
 
 @contextmanager
-def answering_agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
+def fake_agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     """One that commands find by the environment."""
-    one = Agent()
-    one.thread.start()
-    monkeypatch.setenv("CONSUL_HTTP_ADDR", f"127.0.0.1:{one.server.server_port}")
+    agent = Agent()
+    agent.thread.start()
+    monkeypatch.setenv("CONSUL_HTTP_ADDR", f"127.0.0.1:{agent.server.server_port}")
     for name in ("CONSUL_HTTP_TOKEN", "CONSUL_HTTP_SSL", "PROCONSUL_HTTP_ADDR", "PROCONSUL"):
         monkeypatch.delenv(name, raising=False)
     try:
-        yield one
+        yield agent
     finally:  # A failed assertion must end the test run, not leave it waiting for the thread
-        one.server.shutdown()
-        one.server.server_close()
-        one.thread.join()
+        agent.server.shutdown()
+        agent.server.server_close()
+        agent.thread.join()

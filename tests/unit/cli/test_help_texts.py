@@ -109,8 +109,8 @@ def test_nothing_but_the_agent_is_missing_to_every_example(
             continue
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"[]")))
         status = main(words)
-        said = capsys.readouterr()
-        assert status == 0 or "connection refused" in said.err + said.out, (words, said)
+        output = capsys.readouterr()
+        assert status == 0 or "connection refused" in output.err + output.out, (words, output)
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -135,7 +135,7 @@ def test_the_option_that_was_probably_meant_is_named(capsys: Output) -> None:
 @pytest.mark.parametrize(
     "line", ["event", "exec", "join", "force-leave", "rtt", "watch", "acl policy create", "leave x"]
 )
-def test_missing_and_surplus_arguments_are_answered_likewise(line: str, capsys: Output) -> None:
+def test_missing_and_surplus_arguments_are_handled_likewise(line: str, capsys: Output) -> None:
     assert main(line.split()) == 1
     usage, error = capsys.readouterr().err.splitlines()
     assert usage.startswith(f"Usage: proconsul {line.removesuffix(' x')}")

@@ -13,13 +13,13 @@ import pytest
 import proconsul
 from proconsul.cli.command import columnize
 from proconsul.cli.main import COMMANDS, GROUPS, main
-from tests.unit.cli.cli_support import Agent, answering_agent
+from tests.unit.cli.cli_support import Agent, fake_agent
 
 
 @pytest.fixture
 def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
-    with answering_agent(monkeypatch) as one:
-        yield one
+    with fake_agent(monkeypatch) as first:
+        yield first
 
 
 Output = pytest.CaptureFixture[str]
@@ -28,7 +28,7 @@ Output = pytest.CaptureFixture[str]
 def test_members(agent: Agent, capsys: Output) -> None:
     tags = {"role": "consul", "dc": "dc1", "build": "1.8.7:abc", "vsn": "2", "segment": ""}
     member = {"Name": "s1", "Addr": "10.0.0.1", "Port": 8301, "Status": 1, "Tags": tags}
-    agent.answers["/v1/agent/members"] = (200, [member])
+    agent.responses["/v1/agent/members"] = (200, [member])
     assert main(["members", "-wan", "-token=t"]) == 0
     assert capsys.readouterr().out == (
         "Node  Address        Status  Type    Build  Protocol  DC   Partition  Segment\n"
@@ -39,7 +39,7 @@ def test_members(agent: Agent, capsys: Output) -> None:
 
 
 def test_refusal_of_the_agent(agent: Agent, capsys: Output) -> None:
-    agent.answers["/v1/agent/leave"] = (403, "Permission denied")
+    agent.responses["/v1/agent/leave"] = (403, "Permission denied")
     assert main(["leave"]) == 1
     assert capsys.readouterr().err == (
         "Error leaving: Unexpected response code: 403 (Permission denied)\n"
@@ -84,13 +84,13 @@ def test_a_conflict_of_protocols_names_the_remedy(
 ) -> None:
     """Consul #22921"""
     (entry := tmp_path / "web.hcl").write_text('Kind = "service-defaults" Name = "web"')
-    agent.answers["/v1/config"] = (500, 'discovery chain "web" uses inconsistent protocols')
+    agent.responses["/v1/config"] = (500, 'discovery chain "web" uses inconsistent protocols')
     assert main(["config", "write", str(entry)]) == 1
     assert "first remove the service from those entries" in capsys.readouterr().err
 
 
 def test_cas_that_fails(agent: Agent, capsys: Output) -> None:
-    agent.answers["/v1/kv/k"] = (200, False)
+    agent.responses["/v1/kv/k"] = (200, False)
     assert main(["kv", "delete", "-cas", "-modify-index=3", "k"]) == 1
     assert "Did not delete key k: CAS failed" in capsys.readouterr().err
 
@@ -190,6 +190,6 @@ def test_members_imports_little() -> None:
 def test_the_address_may_have_the_path_prefix_of_a_reverse_proxy(agent: Agent) -> None:
     """Consul #12914."""
     address = os.environ["CONSUL_HTTP_ADDR"].removeprefix("http://")
-    agent.answers["/consul/v1/agent/leave"] = (200, "")
+    agent.responses["/consul/v1/agent/leave"] = (200, "")
     assert main(["leave", f"-http-addr=http://{address}/consul"]) == 0
     assert agent.requests[0][:2] == ("PUT", "/consul/v1/agent/leave")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
-from tests.unit.cli.cli_support import answering_agent
+from tests.unit.cli.cli_support import fake_agent
 
 
 def test_flags_override_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -15,7 +15,7 @@ def test_flags_override_the_environment(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.chdir(tmp_path)
     for name in ("env-file", "flag-file"):
         Path(name).write_text(name, encoding="ascii")
-    with answering_agent(monkeypatch) as agent:
+    with fake_agent(monkeypatch) as agent:
         monkeypatch.setenv("CONSUL_HTTP_TOKEN", "env")
         monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", "env-file")
         for flags in ([], ["-token=flag"], ["-token=flag", "-token-file=flag-file"]):

@@ -108,7 +108,7 @@ _TEXT = st.text(
 
 @settings(max_examples=200, deadline=None)
 @given(st.dictionaries(_TEXT, _TEXT, max_size=5))
-def test_what_is_rendered_reads_back(args: dict[str, str]) -> None:
+def test_rendered_arguments_read_back(args: dict[str, str]) -> None:
     assert parse(render(args)) == args
 
 

@@ -14,11 +14,11 @@ from proconsul.cluster.discovery.args import describe
 from proconsul.cluster.discovery.cloud import base
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import Discover, default_providers
-from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
+from tests.support.cloud_standin import Api, ApiResponse, Query, as_json, discover
 
 SECRET = "s3cr3t+/="
 HELD_S = 15.0
-"""How long an API keeps its answer back from a caller that does not give up."""
+"""How long an API keeps its response back from a caller that does not give up."""
 
 ENTRIES = {
     "aliyun": f'region=r tag_key=a tag_value=b access_key_id=x access_key_secret="{SECRET}"',
@@ -39,7 +39,7 @@ REFUSAL = json.dumps(
     }
 )  # fmt: skip
 
-ANSWERS: dict[str, Answer] = {
+RESPONSES: dict[str, ApiResponse] = {
     "401": (401, "application/json", REFUSAL),
     "403": (403, "application/json", REFUSAL),
     "429": (429, "application/json", REFUSAL),
@@ -60,9 +60,9 @@ ANSWERS: dict[str, Answer] = {
 
 
 @pytest.mark.parametrize("name", sorted(ENTRIES))
-@pytest.mark.parametrize("kind", sorted(ANSWERS))
+@pytest.mark.parametrize("kind", sorted(RESPONSES))
 def test_every_refusal_is_one_line_without_secrets(name: str, kind: str) -> None:
-    with Api(lambda *_: ANSWERS[kind]).serving() as url:
+    with Api(lambda *_: RESPONSES[kind]).serving() as url:
         entry = f"provider={name} {ENTRIES[name]} endpoint={url}".replace("URL", url)
         try:
             assert discover(entry) == []
@@ -78,7 +78,7 @@ def test_every_refusal_is_one_line_without_secrets(name: str, kind: str) -> None
     assert SECRET not in text
     assert "s3cr3t" not in text
     assert " at 0x" not in text, "the same failure has the same text: it is logged when it changes"
-    status = ANSWERS[kind][0]
+    status = RESPONSES[kind][0]
     if status != 200:
         assert f"HTTP status {status}" in text
     if kind == "403":
@@ -98,11 +98,11 @@ def test_an_api_that_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
 
     given_up = threading.Event()
 
-    def answer(_path: str, _query: Query, _body: Any) -> Answer:
+    def respond(_path: str, _query: Query, _body: Any) -> ApiResponse:
         given_up.wait(HELD_S)
         return as_json({})
 
-    with Api(answer).serving() as url:
+    with Api(respond).serving() as url:
         with pytest.raises(DiscoveryError, match=r"(?i)timed out"):
             discover(f"provider=linode tag_name=gw api_token=t0k3n endpoint={url}")
         given_up.set()
@@ -114,12 +114,12 @@ async def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.M
     loop_has_ended = threading.Event()
     waited_for: list[str] = []
 
-    def answer(path: str, _query: Query, _body: Any) -> Answer:
+    def respond(path: str, _query: Query, _body: Any) -> ApiResponse:
         if not loop_has_ended.wait(HELD_S):
             waited_for.append(path)
         return as_json({})
 
-    with Api(answer).serving() as url:
+    with Api(respond).serving() as url:
         entry = f"provider=linode tag_name=gw api_token=t0k3n endpoint={url}"
         discovering = Discover(default_providers())
         import asyncio

@@ -13,7 +13,7 @@ from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
 from proconsul.cluster.discovery.cloud.aws import aws
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import Discover, JoinResolver
-from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
+from tests.support.cloud_standin import Api, ApiResponse, Query, as_json, discover
 
 # -- EC2 -----------------------------------------------------------------------------------------
 
@@ -37,7 +37,7 @@ def ec2_page(instances: list[tuple[str, str, list[str]]], following: str = "") -
     )
 
 
-def ec2(_path: str, query: Query, _body: Any) -> Answer:
+def ec2(_path: str, query: Query, _body: Any) -> ApiResponse:
     if query.get("NextToken") == ["page2"]:
         return 200, "text/xml", ec2_page([("10.0.0.3", "", [])])
     first = [
@@ -87,7 +87,7 @@ async def test_ec2_addresses_as_primary_gateways() -> None:
 
 
 def test_ec2_keys_and_region_of_the_instances_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    def answer(path: str, query: Query, body: Any) -> Answer:
+    def respond(path: str, query: Query, body: Any) -> ApiResponse:
         if path == "/latest/api/token":
             return 200, "text/plain", "metatoken"
         if path == "/latest/dynamic/instance-identity/document":
@@ -99,7 +99,7 @@ def test_ec2_keys_and_region_of_the_instances_role(monkeypatch: pytest.MonkeyPat
             return as_json(keys)
         return ec2(path, query, body)
 
-    api = Api(answer)
+    api = Api(respond)
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.delenv(name, raising=False)
     with api.serving() as url:
@@ -110,14 +110,14 @@ def test_ec2_keys_and_region_of_the_instances_role(monkeypatch: pytest.MonkeyPat
 
 
 def test_ec2_errors_show_no_secret() -> None:
-    def answer(_path: str, _query: Query, _body: Any) -> Answer:
+    def respond(_path: str, _query: Query, _body: Any) -> ApiResponse:
         text = (
             "<Response><Errors><Error><Code>UnauthorizedOperation</Code>"
             "<Message>AKIAEXAMPLE with s3cr3t= may not</Message></Error></Errors></Response>"
         )
         return 403, "text/xml", text
 
-    with Api(answer).serving() as url, pytest.raises(DiscoveryError) as caught:
+    with Api(respond).serving() as url, pytest.raises(DiscoveryError) as caught:
         discover(f"{_AWS} endpoint={url}")
     text = str(caught.value)
     assert text.startswith("discover-aws: ")
@@ -126,7 +126,7 @@ def test_ec2_errors_show_no_secret() -> None:
     assert "AKIAEXAMPLE" not in text
 
 
-def test_ec2_that_nobody_answers_for() -> None:
+def test_an_unreachable_ec2_api_is_reported() -> None:
     with Api(ec2).serving() as url:
         pass
     with pytest.raises(DiscoveryError, match="discover-aws: "):
@@ -152,7 +152,7 @@ def droplet(number: int, region: str, tags: list[str]) -> dict[str, Any]:
     }
 
 
-def droplets(_path: str, query: Query, _body: Any) -> Answer:
+def droplets(_path: str, query: Query, _body: Any) -> ApiResponse:
     page = int(query.get("page", ["1"])[0])
     rows = {
         1: [droplet(1, "fra1", ["gw"]), droplet(2, "nyc1", ["gw"])],
@@ -174,10 +174,10 @@ def test_droplets_of_all_pages() -> None:
 
 
 def test_droplets_refused() -> None:
-    def answer(_path: str, _query: Query, _body: Any) -> Answer:
+    def respond(_path: str, _query: Query, _body: Any) -> ApiResponse:
         return as_json({"id": "unauthorized", "message": "bad dop_v1_secret"}, 401)
 
-    with Api(answer).serving() as url, pytest.raises(DiscoveryError) as caught:
+    with Api(respond).serving() as url, pytest.raises(DiscoveryError) as caught:
         discover(f"provider=digitalocean tag_name=gw api_token=dop_v1_secret endpoint={url}")
     assert str(caught.value).startswith("discover-digitalocean: ")
     assert "dop_v1_secret" not in str(caught.value)
@@ -197,12 +197,12 @@ def test_linodes_of_all_pages() -> None:
             "ipv6": f"2001:db8::{number}/128",
         }  # fmt: skip
 
-    def answer(_path: str, query: Query, _body: Any) -> Answer:
+    def respond(_path: str, query: Query, _body: Any) -> ApiResponse:
         page = int(query.get("page", ["1"])[0])
         rows = {1: [node(1, "eu", ["gw"])], 2: [node(2, "us", ["gw"]), node(3, "eu", [])]}[page]
         return as_json({"data": rows, "page": page, "pages": 2})
 
-    with Api(answer).serving() as url:
+    with Api(respond).serving() as url:
         entry = f"provider=linode tag_name=gw api_token=t0k3n endpoint={url}"
         assert discover(entry) == ["192.168.1.1", "192.168.1.2"]
         assert discover(entry + " region=us address_type=public_v4") == ["198.51.100.2"]
@@ -217,7 +217,7 @@ def test_openstack_servers_of_all_pages() -> None:
         ]
         return {"id": str(number), "metadata": {"role": role}, "addresses": {"net": addresses}}
 
-    def answer(path: str, query: Query, body: Any) -> Answer:
+    def respond(path: str, query: Query, body: Any) -> ApiResponse:
         if path.endswith("/auth/tokens"):
             assert json.loads(body)["auth"]["identity"]["password"]["user"]["name"] == "me"
             endpoints = [{"region": "RegionOne", "interface": "public", "url": api.url + "/nova"}]
@@ -238,7 +238,7 @@ def test_openstack_servers_of_all_pages() -> None:
         following = [{"rel": "next", "href": f"{api.url}/nova/servers/detail?marker=2"}]
         return as_json({"servers": [server(1, "gw"), server(2, "db")], "servers_links": following})
 
-    api = Api(answer)
+    api = Api(respond)
     with api.serving() as url:
         entry = (
             f"provider=os auth_url={url} user_name=me password=s3cr3t project_name=p "

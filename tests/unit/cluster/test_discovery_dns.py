@@ -114,18 +114,18 @@ class NameServer:
         writer.close()
 
 
-async def ask(at: str, **args: str) -> list[str]:
+async def look_up(at: str, **args: str) -> list[str]:
     return await DnsProvider().addrs({"provider": "dns", "resolver": at, **args})
 
 
 @on_both_loops
 async def test_records_of_each_kind() -> None:
     async with NameServer().listening() as at:
-        assert sorted(await ask(at, host="gw.example.")) == ["192.0.2.11", "192.0.2.12"]
-        assert await ask(at, host="gw.example.", type="aaaa", port="9") == ["[2001:db8::1]:9"]
-        found = await ask(at, host="alias.example.", port="8443")
+        assert sorted(await look_up(at, host="gw.example.")) == ["192.0.2.11", "192.0.2.12"]
+        assert await look_up(at, host="gw.example.", type="aaaa", port="9") == ["[2001:db8::1]:9"]
+        found = await look_up(at, host="alias.example.", port="8443")
         assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443"]
-        found = await ask(at, host="_mesh._tcp.example.", type="SRV")
+        found = await look_up(at, host="_mesh._tcp.example.", type="SRV")
         assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443", "[2001:db8::1]:8443"]
 
 
@@ -133,7 +133,7 @@ async def test_truncated_answers_are_asked_for_again_over_tcp() -> None:
     server = NameServer()
     server.truncate = True
     async with server.listening() as at:
-        assert len(await ask(at, host="gw.example.")) == 2
+        assert len(await look_up(at, host="gw.example.")) == 2
         assert server.over_tcp == 1
 
 
@@ -141,7 +141,7 @@ async def test_forged_and_malformed_datagrams_are_dropped() -> None:
     server = NameServer()
     server.forge = True
     async with server.listening() as at:
-        assert len(await ask(at, host="gw.example.")) == 2
+        assert len(await look_up(at, host="gw.example.")) == 2
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ async def test_forged_and_malformed_datagrams_are_dropped() -> None:
 async def test_errors(args: Mapping[str, str], text: str) -> None:
     async with NameServer().listening() as at:
         with pytest.raises(DiscoveryError, match=text):
-            await ask(**{"at": at, **args}) if "resolver" not in args else await ask(
+            await look_up(**{"at": at, **args}) if "resolver" not in args else await look_up(
                 args["resolver"], host="x."
             )
 
@@ -203,10 +203,10 @@ async def test_resolv_conf_and_its_search_list(
     )
     monkeypatch.setattr(dns_resolver, "RESOLV_CONF", str(path))
     async with NameServer().listening() as at:
-        assert len(await ask(at, host="gw")) == 2
-        assert len(await ask(at, host="gw.example")) == 2
+        assert len(await look_up(at, host="gw")) == 2
+        assert len(await look_up(at, host="gw.example")) == 2
         path.unlink()
-        assert len(await ask(at, host="gw.example")) == 2
+        assert len(await look_up(at, host="gw.example")) == 2
 
 
 async def test_entries_of_all_kinds(

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from proconsul.cluster.discovery.provider import DiscoveryError
-from tests.support.cloud_standin import Answer, Api, Query, as_json, discover
+from tests.support.cloud_standin import Api, ApiResponse, Query, as_json, discover
 
 TOKEN = "ya29.t0k3n/+x"
 """Characters that are encoded where a token is part of a URL."""
@@ -88,10 +88,10 @@ GCE_PAGES = {
 }
 
 
-def google(key: rsa.RSAPrivateKey) -> Callable[[str, Query, bytes], Answer]:
-    """Token endpoint and list of instances; whoever has no token gets Google's 401."""
+def google(key: rsa.RSAPrivateKey) -> Callable[[str, Query, bytes], ApiResponse]:
+    """Token endpoint and list of instances; a caller without a token gets Google's 401."""
 
-    def answer(path: str, query: Query, body: bytes) -> Answer:
+    def respond(path: str, query: Query, body: bytes) -> ApiResponse:
         if path == "/o/oauth2/token":
             form = parse_qs(body.decode())
             assert form["grant_type"] == ["urn:ietf:params:oauth:grant-type:jwt-bearer"]
@@ -108,7 +108,7 @@ def google(key: rsa.RSAPrivateKey) -> Callable[[str, Query, bytes], Answer]:
         assert path == "/compute/v1/projects/p/aggregated/instances"
         return as_json(GCE_PAGES[query.get("pageToken", [None])[0]])
 
-    return answer
+    return respond
 
 
 @pytest.mark.parametrize(
@@ -133,14 +133,14 @@ def test_google_instances_of_all_pages(
 
 
 def test_google_by_the_machines_own_account(monkeypatch: pytest.MonkeyPatch) -> None:
-    def answer(path: str, query: Query, _body: bytes) -> Answer:
+    def respond(path: str, query: Query, _body: bytes) -> ApiResponse:
         if path == "/computeMetadata/v1/project/project-id":
             return 200, "text/plain", "p"
         if path == "/computeMetadata/v1/instance/service-accounts/default/token":
             return as_json({"access_token": TOKEN, "expires_in": 3599, "token_type": "Bearer"})
         return as_json(GCE_PAGES[query.get("pageToken", [None])[0]])
 
-    api = Api(answer)
+    api = Api(respond)
     monkeypatch.delenv("GOOGLE_APPLICATION_CREDENTIALS", raising=False)
     with api.serving() as url:
         monkeypatch.setenv("GCE_METADATA_HOST", url.removeprefix("http://"))
@@ -176,14 +176,14 @@ def test_google_credentials_that_are_none(text: str, reason: str, tmp_path: Path
 
 
 def test_google_says_why_not(key: rsa.RSAPrivateKey, credentials: Path) -> None:
-    def answer(path: str, query: Query, body: bytes) -> Answer:
+    def respond(path: str, query: Query, body: bytes) -> ApiResponse:
         if path == "/o/oauth2/token":
             return google(key)(path, query, body)
         text = f"Required 'compute.instances.list' permission for {TOKEN} {quote(TOKEN, safe='')}"
         error = {"code": 403, "message": text, "errors": [{"message": text, "reason": "forbidden"}]}
         return as_json({"error": error}, 403)
 
-    with Api(answer).serving() as url, pytest.raises(DiscoveryError) as caught:
+    with Api(respond).serving() as url, pytest.raises(DiscoveryError) as caught:
         discover(
             f"provider=gce project_name=p credentials_file={credentials} tag_value=gw "
             f"endpoint={url}"
@@ -220,7 +220,7 @@ def interface(*addresses: str | None, **tags: str) -> dict[str, Any]:
     return found | {"tags": tags} | {"properties": {"ipConfigurations": configurations}}
 
 
-def azure(path: str, query: Query, body: bytes) -> Answer:
+def azure(path: str, query: Query, body: bytes) -> ApiResponse:
     if path == "/t/oauth2/token":
         form = parse_qs(body.decode())
         assert form["client_id"] == ["c"]
@@ -264,13 +264,13 @@ def test_azure_interfaces_of_a_scale_set() -> None:
 
 
 def test_azure_by_managed_identity(monkeypatch: pytest.MonkeyPatch) -> None:
-    def answer(path: str, query: Query, body: bytes) -> Answer:
+    def respond(path: str, query: Query, body: bytes) -> ApiResponse:
         if path == "/metadata/identity/oauth2/token":
             assert query["resource"] == ["https://management.core.windows.net/"]
             return as_json({"access_token": TOKEN, "expires_on": "4102444800"})
         return azure(path, query, body)
 
-    api = Api(answer)
+    api = Api(respond)
     for name in ("ARM_TENANT_ID", "ARM_CLIENT_ID", "ARM_CLIENT_SECRET"):
         monkeypatch.delenv(name, raising=False)
     with api.serving() as url:
@@ -286,11 +286,11 @@ def test_azure_by_managed_identity(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_azure_refuses_the_secret() -> None:
-    def answer(_path: str, _query: Query, body: bytes) -> Answer:
-        said = f"AADSTS7000215: Invalid client secret provided: fpOf+c/H4= in {body.decode()}"
-        return as_json({"error": "invalid_client", "error_description": said}, 401)
+    def respond(_path: str, _query: Query, body: bytes) -> ApiResponse:
+        message = f"AADSTS7000215: Invalid client secret provided: fpOf+c/H4= in {body.decode()}"
+        return as_json({"error": "invalid_client", "error_description": message}, 401)
 
-    with Api(answer).serving() as url, pytest.raises(DiscoveryError) as caught:
+    with Api(respond).serving() as url, pytest.raises(DiscoveryError) as caught:
         discover(f"{AZURE} tag_name=role tag_value=gw endpoint={url}")
     text = str(caught.value)
     assert text.startswith("discover-azure: HTTP status 401 (Unauthorized): AADSTS7000215")
@@ -318,7 +318,7 @@ def server(number: int, *tags: str, state: str = "running") -> dict[str, Any]:
     }
 
 
-def scaleway(path: str, query: Query, _body: bytes) -> Answer:
+def scaleway(path: str, query: Query, _body: bytes) -> ApiResponse:
     assert path.startswith("/instance/v1/zones/")
     if not path.endswith("/fr-par-1/servers"):
         return as_json({"servers": []})
@@ -352,7 +352,7 @@ def test_scaleway_servers_of_all_pages(more: str, found: list[str]) -> None:
 
 
 def test_aliyun_instances_of_all_pages() -> None:
-    def answer(_path: str, query: Query, _body: bytes) -> Answer:
+    def respond(_path: str, query: Query, _body: bytes) -> ApiResponse:
         assert query["Tag.1.Key"] == ["role"]
         assert query["Tag.1.Value"] == ["gw"]
         assert query["Status"] == ["Running"]
@@ -369,7 +369,7 @@ def test_aliyun_instances_of_all_pages() -> None:
         )
         return 200, "text/xml", text
 
-    api = Api(answer)
+    api = Api(respond)
     with api.serving() as url:
         entry = (
             "provider=aliyun region=eu-central-1 tag_key=role tag_value=gw access_key_id=LTAIkey "
@@ -391,7 +391,7 @@ def test_packet_devices_of_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
         found: dict[str, Any] = {"id": str(number), "tags": tags, "state": state}
         return found | {"facility": {"code": facility}, "ip_addresses": addresses}
 
-    def answer(path: str, query: Query, _body: bytes) -> Answer:
+    def respond(path: str, query: Query, _body: bytes) -> ApiResponse:
         assert path == "/metal/v1/projects/p/devices"
         page = int(query["page"][0])
         rows = {
@@ -400,7 +400,7 @@ def test_packet_devices_of_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
         }[page]
         return as_json({"devices": rows, "meta": {"current_page": page, "last_page": 2}})
 
-    api = Api(answer)
+    api = Api(respond)
     with api.serving() as url:
         monkeypatch.setenv("PACKET_URL", url)
         entry = "provider=packet project=p auth_token=s3cr3t tag=gw,other"

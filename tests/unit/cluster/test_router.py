@@ -51,7 +51,7 @@ def test_malformed_tags_are_no_server(change: dict[str, str]) -> None:
     assert parse_server("s1", "10.0.0.1", {**TAGS, **change}) is None
 
 
-def test_a_copy_of_a_server_is_not_asked_in_its_place() -> None:
+def test_a_copy_of_a_server_is_not_queried_in_its_place() -> None:
     router = Router("dc1", Random(1))
     original, copy = server("s1"), replace(server("s1", address="10.0.0.9"), name="copy.dc2")
     router.add_area(AREA_WAN, [original])
@@ -109,7 +109,7 @@ async def test_rebalance_puts_a_healthy_server_first_and_loses_none() -> None:
     assert {found.name for found in router.servers("dc2")} == names
 
 
-async def test_with_no_healthy_server_the_way_is_still_tried() -> None:
+async def test_with_no_healthy_server_the_route_is_still_tried() -> None:
     router = Router("dc1", Random(3))
     router.add_server(AREA_WAN, server("s1"))
 

@@ -9,14 +9,14 @@ from proconsul.gossip.core.serf import MemberEventKind as Kind
 SERVER = ServerMeta("s1", "s1", "dc2", ("10.0.0.1", 8300), "ID")
 
 
-def test_the_answers_follow_the_life_of_a_server() -> None:
-    index, answers = ServerIndex(), []
+def test_the_responses_follow_the_life_of_a_server() -> None:
+    index, responses = ServerIndex(), []
     for kind in (Kind.JOIN, Kind.FAILED, Kind.LEAVE, Kind.REAP):
         index.changed(kind, "s1", SERVER)
-        answers.append(
+        responses.append(
             (index.has_alive("dc2"), index.has_staying("dc2"), index.has_host("dc2", "10.0.0.1"))
         )
-    assert answers == [
+    assert responses == [
         (True, True, True),
         (False, True, True),
         (False, False, True),

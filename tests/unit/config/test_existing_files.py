@@ -165,7 +165,7 @@ def test_all_settings_without_effect_are_in_one_warning() -> None:
         'acl { enabled = false default_policy = "" }',
     ],
 )
-def test_what_is_switched_off_is_not_worth_a_warning(text: str) -> None:
+def test_a_disabled_feature_is_not_worth_a_warning(text: str) -> None:
     assert agent(text).warnings == []
 
 

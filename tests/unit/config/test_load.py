@@ -357,7 +357,7 @@ def test_reload_sorts_the_changes() -> None:
         ('connect { ca_provider = "aws-pca" }', "connect.ca_provider"),
     ],
 )
-def test_what_is_not_supported_is_refused_with_a_remedy(text: str, key: str) -> None:
+def test_an_unsupported_setting_is_refused_with_a_remedy(text: str, key: str) -> None:
     with pytest.raises(SettingError, match="not supported yet") as caught:
         hcl(text)
     assert caught.value.key == key

@@ -30,7 +30,7 @@ class Pool:
     """An agent with many leaves, one that answers nonsense, and one of Consul."""
 
     def __init__(self) -> None:
-        self.asked_pages: list[int] = []
+        self.requested_pages: list[int] = []
 
     def members(self) -> list[Any]:
         tags = {"busy": {"proconsul": "1"}, "broken": {"proconsul": "1"}, "consul": {}}
@@ -39,7 +39,7 @@ class Pool:
         ]
 
     async def query(self, _name: str, payload: bytes, *_: Any, **__: Any) -> GossipQueryResult:
-        self.asked_pages.append(payload[0])
+        self.requested_pages.append(payload[0])
         await asyncio.sleep(0.5)
         page = held.encode_page([leaf(f"web-{number}") for number in range(80)], payload[0])
         assert len(page) < 1024
@@ -56,7 +56,7 @@ async def census(rules: str) -> dict[str, tuple[int, str]]:
 
 
 @pytest.mark.virtual_time
-async def test_pages_are_joined_and_agents_without_an_answer_are_named() -> None:
+async def test_pages_are_joined_and_agents_without_a_response_are_named() -> None:
     assert await census("") == {
         "busy": (80, ""),
         "broken": (0, "incomplete"),
@@ -79,7 +79,7 @@ async def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.1):
                     await shared.certificates(DCSpecificRequest(), Call(EVERYTHING, None))
-    assert pool.asked_pages.count(0) == 1
+    assert pool.requested_pages.count(0) == 1
 
 
 def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:

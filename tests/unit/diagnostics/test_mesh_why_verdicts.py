@@ -23,7 +23,7 @@ from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
 from proconsul.settings.acl import AclSettings
 from tests.support.configs import changed
-from tests.support.endpoint_support import may, registration
+from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.why_support import NOW, ROOT, ROOTS, TwoDatacenters, certificate, to_api
 
 READ_ALL = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
@@ -187,7 +187,7 @@ def test_a_silent_datacenter_matters_only_without_failover(mesh: TwoDatacenters)
     assert mesh.outcome() == "works"
 
 
-def test_servers_that_hang_are_an_answer(
+def test_servers_that_hang_are_reported(
     mesh: TwoDatacenters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(collector, "RESPONSE_TIMEOUT_S", 0.01)
@@ -270,12 +270,12 @@ def test_the_authorities_must_fit(mesh: TwoDatacenters, change: Any, cause: str)
     ],
 )
 def test_hidden_things_are_not_taken_for_absent(mesh: TwoDatacenters, rule: str, hop: str) -> None:
-    mesh.dc1.authorizer = mesh.dc2.authorizer = may(READ_ALL + rule)
+    mesh.dc1.authorizer = mesh.dc2.authorizer = authorizer_for(READ_ALL + rule)
     assert mesh.outcome() == f"unknown at {hop}: missing-rights"
 
 
 def test_permissions_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
-    mesh.dc1.authorizer, mesh.dc2.authorizer = may(READ_ALL), may("")
+    mesh.dc1.authorizer, mesh.dc2.authorizer = authorizer_for(READ_ALL), authorizer_for("")
     assert mesh.outcome("nobody") == "fails at source: not-registered"
     assert mesh.outcome() == "unknown at destination: missing-rights"
 

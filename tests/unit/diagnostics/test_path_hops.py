@@ -101,6 +101,6 @@ async def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "web@dc1", "server:", "service:web@", "10.0.0.1:22"])
-def test_a_malformed_end_is_answered_with_the_forms(text: str) -> None:
+def test_a_malformed_end_gets_the_forms(text: str) -> None:
     with pytest.raises(ValueError, match="server:NODE"):
         End.parse(text)

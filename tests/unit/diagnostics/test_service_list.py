@@ -98,7 +98,7 @@ async def test_a_silent_datacenter_delays_nothing_and_its_services_become_unknow
         assert listing.services == [ServiceRow("api", "", False, [], {"dc1": (1, 0, 0)}, ("dc2",))]
 
 
-async def test_the_agent_stops_following_when_nobody_asks() -> None:
+async def test_the_agent_stops_following_when_there_are_no_requests() -> None:
     async with TaskScope("test") as scope:
         await Servers(scope).next()
         await asyncio.sleep(2 * IDLE_S)

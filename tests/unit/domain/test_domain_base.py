@@ -130,7 +130,7 @@ def test_go_json() -> None:
     assert to_json(free_form({"b": 1.0, "a": [0.5, 1e-7, 1e21]})) == (
         b'{"a":[0.5,1e-7,1e+21],"b":1}'
     )
-    assert to_json([number(one) for one in (1e-05, 1.5e-6, 0.0001, 0.001, -2.5, 0.0)]) == (
+    assert to_json([number(value) for value in (1e-05, 1.5e-6, 0.0001, 0.001, -2.5, 0.0)]) == (
         b"[0.00001,0.0000015,0.0001,0.001,-2.5,0]"
     )
 

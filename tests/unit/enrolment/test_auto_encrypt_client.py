@@ -1,4 +1,4 @@
-"""A client's certificate: got from whoever gives one, shown at once, renewed, and got anew."""
+"""A client's certificate: got from any server that issues one, shown immediately, renewed, and got anew."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ class Servers:
     """What the insecure calls reach: the first address never answers."""
 
     def __init__(self, primary: Datacenter) -> None:
-        self.primary, self.asked = primary, list[tuple[str, int]]()
+        self.primary, self.requests = primary, list[tuple[str, int]]()
         self.refusals = 0
 
     async def call(self, to: Destination, method: str, body: bytes, _deadline: float) -> bytes:
-        self.asked.append(to.address)
+        self.requests.append(to.address)
         if to.address[0] == "10.0.0.1" or self.refusals:
             self.refusals = max(0, self.refusals - 1)
             raise ProconsulError("connection refused")
@@ -72,14 +72,16 @@ async def _made(days_ago: int = 0) -> tuple[AutoEncrypt, Servers, TlsContexts]:
     return AutoEncrypt(settings, tls, servers, random.Random(1)), servers, tls  # type: ignore[arg-type]
 
 
-async def test_the_first_who_gives_one(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_certificate_comes_from_the_first_server_that_issues_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(module, "RETRY_S_MIN", 0.001)
-    it, servers, tls = await _made()
+    client, servers, tls = await _made()
     shown: list[AutoTls] = []
-    it.on_change = shown.append
+    client.on_change = shown.append
     servers.refusals = 3
-    await it.obtain()
-    assert servers.asked.count(("10.0.0.2", 8300)) == 2
+    await client.obtain()
+    assert servers.requests.count(("10.0.0.2", 8300)) == 2
     assert shown == [tls.auto]
     config = tls.config
     assert config.mutual_tls_capable
@@ -94,14 +96,16 @@ async def test_the_first_who_gives_one(monkeypatch: pytest.MonkeyPatch) -> None:
     assert config.key_pem not in repr(tls.auto)
 
 
-async def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_certificate_is_renewed_and_got_anew_once_it_expired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     expired = asyncio.Event()
     monkeypatch.setattr(module, "_expired", lambda _pem: expired.is_set())
-    it, servers, tls = await _made()
-    await it.obtain()
+    client, servers, tls = await _made()
+    await client.obtain()
     first = tls.auto.cert_pem
     renewed, _ = await servers.primary.leaf("stands-for-the-agent")
-    answers: list[Any] = [renewed, ProconsulError("no servers"), None]
+    responses: list[Any] = [renewed, ProconsulError("no servers"), None]
     seeded: list[int] = []
 
     class Leaves:
@@ -111,7 +115,7 @@ async def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.Mo
             seeded.append(cert.modify_index)
 
         async def get(self, _request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
-            response = answers.pop(0)
+            response = responses.pop(0)
             if response is None:
                 await asyncio.sleep(60)
             if isinstance(response, Exception):
@@ -123,7 +127,7 @@ async def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.Mo
                 private_key_pem=tls.auto.key_pem,
             ), hit=False, age_s=0)  # fmt: skip
 
-    keeping = asyncio.create_task(it.keep_certificate(Leaves()))  # type: ignore[arg-type]
+    keeping = asyncio.create_task(client.keep_certificate(Leaves()))  # type: ignore[arg-type]
     while len(seeded) < 2:  # noqa: ASYNC110
         await asyncio.sleep(0.005)
     assert tls.auto.cert_pem != first
@@ -152,7 +156,7 @@ async def test_only_an_expired_certificate_is_replaced_while_renewals_fail(
     assert (tls.auto.cert_pem != first) == is_replaced
 
 
-def test_what_cannot_be_used_changes_nothing() -> None:
+def test_an_unusable_response_changes_nothing() -> None:
     tls = TlsContexts(TlsConfig())
     with pytest.raises(ConfigError):
         tls.update_auto(AutoTls(ca_pems=("none",)))

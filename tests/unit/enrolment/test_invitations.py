@@ -124,7 +124,7 @@ async def test_a_hostile_request_is_refused_and_costs_no_use(cluster: Cluster) -
     assert (await enrol(replace(line, datacenter="dc9"), applicant("web"))).datacenter == "dc1"
 
 
-async def test_an_invitation_ends_by_time_revocation_or_promotion(cluster: Cluster) -> None:
+async def test_an_invitation_expires_by_time_revocation_or_promotion(cluster: Cluster) -> None:
     expired, revoked, void = [await cluster.invite(ttl_ns=ttl) for ttl in (1, 10**12, 10**13)]
     machine = applicant("g1", "gateway")
     got = await enrol(revoked, machine)

@@ -57,7 +57,7 @@ async def test_packets_arrive_with_their_source(kind: Kind):
     assert inbox.packets.empty()
 
 
-async def test_streams_are_served_and_ended_with_the_transport(kind: Kind):
+async def test_streams_are_served_and_closed_with_the_transport(kind: Kind):
     one, two, inbox = kind.make(), kind.make(), Inbox()
     await one.start(inbox.packet, inbox.stream)
     await two.start(inbox.packet, inbox.stream)

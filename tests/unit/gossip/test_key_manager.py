@@ -25,7 +25,7 @@ pytestmark = pytest.mark.virtual_time
 OLD, NEW = b"o" * 16, b"n" * 32
 
 
-def told(key: bytes) -> str:
+def encoded_key(key: bytes) -> str:
     return b64encode(key).decode()
 
 
@@ -86,12 +86,13 @@ class Pair:
 async def test_a_rotation_reaches_all_and_is_kept() -> None:
     pair = Pair()
     outcomes = await pair.run(
-            ("install", told(NEW)), ("list", ""), ("use", told(NEW)), ("remove", told(OLD)), ("list", "")
+            ("install", encoded_key(NEW)), ("list", ""), ("use", encoded_key(NEW)),
+            ("remove", encoded_key(OLD)), ("list", "")
         )  # fmt: skip
     assert [outcome.error for outcome in outcomes] == [""] * 5
-    assert outcomes[1].keys == {told(OLD): 2, told(NEW): 2}
-    assert outcomes[1].primary_keys == {told(OLD): 2}
-    assert (outcomes[4].keys, outcomes[4].nodes) == ({told(NEW): 2}, 2)
+    assert outcomes[1].keys == {encoded_key(OLD): 2, encoded_key(NEW): 2}
+    assert outcomes[1].primary_keys == {encoded_key(OLD): 2}
+    assert (outcomes[4].keys, outcomes[4].nodes) == ({encoded_key(NEW): 2}, 2)
     assert pair.kept == {"a": [NEW], "b": [NEW]}
 
 
@@ -142,8 +143,10 @@ async def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newe
     assert pair.kept.get("away") == ([OLD] if newer == OLD else None)
 
 
-async def test_refusals_are_told_by_member() -> None:
-    outcomes = await Pair().run(("use", told(NEW)), ("remove", told(OLD)), ("install", "!!"))
+async def test_refusals_are_reported_by_member() -> None:
+    outcomes = await Pair().run(
+        ("use", encoded_key(NEW)), ("remove", encoded_key(OLD)), ("install", "!!")
+    )
     unknown, primary, nonsense = outcomes
     assert unknown.error == primary.error == "2/2 nodes reported failure"
     assert unknown.messages == dict.fromkeys("ab", "Requested key is not in the keyring")
@@ -154,7 +157,7 @@ async def test_refusals_are_told_by_member() -> None:
 async def test_a_key_that_cannot_be_kept_is_a_failure() -> None:
     pair = Pair()
     pair.full = {"b"}
-    (outcome,) = await pair.run(("install", told(NEW)))
+    (outcome,) = await pair.run(("install", encoded_key(NEW)))
     assert outcome.error == "1/2 nodes reported failure"
     assert outcome.messages == {"b": "Failed to write keyring file: disk full"}
 
@@ -188,6 +191,6 @@ async def test_a_silent_member_is_missed() -> None:
 
 
 async def test_without_encryption_there_is_nothing_to_change() -> None:
-    listed, installed = await Pair(encrypted=False).run(("list", ""), ("install", told(NEW)))
+    listed, installed = await Pair(encrypted=False).run(("list", ""), ("install", encoded_key(NEW)))
     assert set(listed.messages.values()) == {"Keyring is empty (encryption not enabled)"}
     assert set(installed.messages.values()) == {"No keyring to modify (encryption not enabled)"}

@@ -123,7 +123,7 @@ def test_a_bad_file_is_refused_by_name(tmp_path: Path, content: str, reason: str
     assert str(path) in str(caught.value)
 
 
-def test_a_file_that_cannot_be_written_is_told(tmp_path: Path) -> None:
+def test_a_file_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
     (tmp_path / "serf").write_text("a file, not a directory")
     with pytest.raises(keyring_file.KeyringFileError, match="Failed to write keyring file"):
         keyring_file.save(tmp_path / "serf/local.keyring", [ONE])

@@ -14,8 +14,8 @@ from proconsul.interfaces.console.files import PAGE
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from tests.support.configs import runtime_config
-from tests.support.http_asking import get
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.http_requests import get
 
 
 def agent(*flags: str) -> HttpApi:

@@ -17,7 +17,7 @@ from proconsul.domain.acl.parsing import parse_rules
 from proconsul.interfaces.http import metrics_proxy
 from proconsul.net.http import Response
 from proconsul.settings.agent import AgentConfig
-from tests.support.http_asking import ask, make
+from tests.support.http_requests import make, send_request
 
 NODES, SERVICES = 'node_prefix "" { policy = "read" }\n', 'service_prefix "" { policy = "read" }\n'
 JSON = b"Content-Type: application/json\r\n"
@@ -58,7 +58,9 @@ async def proxied(
             api, agent = make(ui_enabled=True, ui_metrics=settings)
             agent.access = SimpleNamespace(authorizer=permissions)
             private = dict.fromkeys(("x_consul_token", "authorization", "cookie"), "private")
-            return await ask(api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private)
+            return await send_request(
+                api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private
+            )
 
     return await run(), received
 

@@ -22,7 +22,7 @@ from proconsul.mesh.envoy.rbac import access_of
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
 from tests.support.blocking import run_blocking
-from tests.support.http_asking import ask, get, make
+from tests.support.http_requests import get, make, send_request
 from tests.support.server_support import identity
 from tests.support.why_support import Datacenter, TwoDatacenters, to_api
 
@@ -69,8 +69,8 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     mesh.dc1.sidecar("web", to_api())
     mesh.dc1.sidecar("api")
     api, agent = make()
-    agent.answers[methods.INTENTION_MATCH] = mesh.dc1.fixed[methods.INTENTION_MATCH] = matches
-    agent.answers[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
+    agent.responses[methods.INTENTION_MATCH] = mesh.dc1.fixed[methods.INTENTION_MATCH] = matches
+    agent.responses[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
     proxy = InboundListener("api", Mock(), Mock(), Metrics())
     run_blocking(
         proxy.take_intentions(
@@ -114,7 +114,7 @@ async def test_such_an_intention_cannot_be_written(condition: dict[str, Any]) ->
             methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=_row(**condition))
         )
     assert (
-        await ask(make()[0], "POST", "/v1/connect/intentions", json.dumps(WEB | condition))
+        await send_request(make()[0], "POST", "/v1/connect/intentions", json.dumps(WEB | condition))
     ).status == 400
 
 

@@ -35,7 +35,7 @@ async def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time
 
     for host in [f"busy{number}" for number in range(20)] * 5:
         scheduler.defer(partial(serve, host), host)
-    while len(order) < 45:  # noqa: ASYNC110 - one is served in each turn
+    while len(order) < 45:  # noqa: ASYNC110 - one is served in each loop iteration
         await asyncio.sleep(0)
     order.clear()
     scheduler.defer(partial(serve, "honest"), "honest")
@@ -177,7 +177,7 @@ async def test_resets_beyond_the_time_of_a_loop_iteration_are_reported_in_later_
     )  # one as a new flow, one as an old one
 
 
-async def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
+async def test_a_receiver_that_is_attached_while_a_reset_waits_is_notified_once() -> None:
     errors: list[StreamError] = []
 
     class Receiver(SlowReceiver):

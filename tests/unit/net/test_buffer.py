@@ -11,7 +11,7 @@ from proconsul.net.tls_errors import TlsNameError
 
 
 class _Message:
-    """Stands for megabytes that a reader has gathered."""
+    """Stands for megabytes that a reader has buffered."""
 
 
 async def test_an_error_that_stays_with_the_stream_does_not_keep_what_its_reader_held() -> None:

@@ -67,7 +67,7 @@ async def test_a_stream_has_its_questions_answered_in_order_and_not_without_end(
     async with serving(handler) as (port, _):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         sent = [bytes(12) + bytes((0, n)) for n in range(140)]
-        writer.write(b"".join(len(one).to_bytes(2, "big") + one for one in sent))
+        writer.write(b"".join(len(item).to_bytes(2, "big") + item for item in sent))
         answers = []
         while head := await reader.read(2):
             answers.append(await reader.readexactly(int.from_bytes(head, "big")))
@@ -144,8 +144,8 @@ async def test_one_client_opens_only_so_many_streams(monkeypatch: pytest.MonkeyP
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         with pytest.raises((ConnectionResetError, asyncio.IncompleteReadError)):
             await reader.readexactly(1)
-        for _, one in (*kept, (reader, writer)):
-            one.close()
+        for _, item in (*kept, (reader, writer)):
+            item.close()
 
 
 async def test_datagrams_beyond_what_may_wait_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,7 +25,7 @@ async def greet(stream: TcpStream) -> None:
     await stream.read()
 
 
-async def test_refused_is_told_from_other_failures() -> None:
+async def test_refused_is_distinguished_from_other_failures() -> None:
     server = TcpServer(greet)
     await server.start("127.0.0.1", 0)
     address = server.address
@@ -83,7 +83,7 @@ async def test_peek_leaves_the_byte() -> None:
     await server.aclose()
 
 
-async def test_closing_the_server_ends_its_handlers() -> None:
+async def test_closing_the_server_stops_its_handlers() -> None:
     server = TcpServer(greet)
     await server.start("127.0.0.1", 0)
     stream = await connect(server.address, soon())

@@ -297,7 +297,7 @@ async def test_certificates_of_both_cas_are_accepted_while_one_replaces_the_othe
     both = tmp_path / "both.pem"
     both.write_text(Path(authority.ca_file).read_text() + Path(successor.ca_file).read_text())
     old, new = (
-        contexts(one.server("s1", "dc1"), ca_file=str(both)) for one in (authority, successor)
+        contexts(issuer.server("s1", "dc1"), ca_file=str(both)) for issuer in (authority, successor)
     )
     ends = [*await shake(old, new), *await shake(new, old)]
     if name == "other":
@@ -306,7 +306,7 @@ async def test_certificates_of_both_cas_are_accepted_while_one_replaces_the_othe
         assert any("give the new one another name" in str(end) for end in ends)
 
 
-def test_a_working_certificate_is_not_replaced_by_one_that_has_ended(
+def test_a_working_certificate_is_not_replaced_by_one_that_has_expired(
     authority: TestAuthority,
 ) -> None:
     files, ended = authority.server("s1", "dc1"), authority.server("s1", "dc1", expired=True)

@@ -70,13 +70,13 @@ def test_an_intermediate_signs_leaves_only() -> None:
     assert authority.key_identifier == own.digest
 
 
-def test_it_begins_a_little_earlier_and_ends_in_time() -> None:
+def test_a_leaf_is_backdated_and_expires_in_time() -> None:
     signed = _sign(_request(), timedelta(hours=24))
     assert signed.not_valid_before_utc == NOW - timedelta(minutes=1)
     assert signed.not_valid_after_utc == NOW - timedelta(minutes=1) + timedelta(hours=24)
 
 
-def test_it_never_outlives_the_root() -> None:
+def test_a_leaf_never_outlives_the_root() -> None:
     late = ROOT_END - timedelta(days=30)
     assert _sign(_request(), now=late).not_valid_after_utc == ROOT_END
 
@@ -173,7 +173,7 @@ def test_roots_that_users_give() -> None:
             check_root(root, key)
 
 
-def test_what_is_no_key_is_never_shown() -> None:
+def test_an_invalid_key_is_never_shown() -> None:
     secret = "-----BEGIN EC PRIVATE KEY-----\nc2VjcmV0\n-----END EC PRIVATE KEY-----\n"
     with pytest.raises(CertificateError, match="cannot be read") as refused:
         load_key(secret)
@@ -186,7 +186,9 @@ def test_a_damaged_key_is_noticed_when_it_is_given_not_whenever_it_signs() -> No
     good, other = (rsa.generate_private_key(65537, 2048) for _ in range(2))
     n, rest = good.private_numbers().public_numbers.n, other.private_numbers()
     numbers = (0, n, 65537, rest.d, rest.p, rest.q, rest.dmp1, rest.dmq1, rest.iqmp)
-    body = b"".join(_der(2, one.to_bytes(one.bit_length() // 8 + 1, "big")) for one in numbers)
+    body = b"".join(
+        _der(2, number.to_bytes(number.bit_length() // 8 + 1, "big")) for number in numbers
+    )
     text = base64.encodebytes(_der(0x30, body)).decode()
     damaged = f"-----BEGIN RSA PRIVATE KEY-----\n{text}-----END RSA PRIVATE KEY-----\n"
     for key in (good, ec.generate_private_key(ec.SECP256R1())):

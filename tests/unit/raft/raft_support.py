@@ -26,7 +26,7 @@ FAST = Config(1.0, 1.0, 1.0, 0.01, trailing_logs=20)
 
 
 class Recorder:
-    """A state machine that keeps what it is told."""
+    """A state machine that keeps what it receives."""
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []

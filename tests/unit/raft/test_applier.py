@@ -1,4 +1,4 @@
-"""Who waits for an entry is told about that entry, or that it is undecided."""
+"""A caller that waits for an entry is notified about that entry, or that it is undecided."""
 
 from __future__ import annotations
 

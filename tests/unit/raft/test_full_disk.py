@@ -110,7 +110,7 @@ async def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
         await member.stop()
 
 
-async def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
+async def test_callers_get_an_error_if_all_disks_are_full(tmp_path: Path) -> None:
     """Not that the lead is being handed over, which is tried, but not all the time."""
     members, disks = await _members(tmp_path, "abc")
     leader = await leader_of(members)
@@ -161,7 +161,7 @@ async def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
     await member.stop()
 
 
-async def test_what_arrives_during_a_sync_shares_the_next_one(tmp_path: Path) -> None:
+async def test_writes_that_arrive_during_a_sync_share_the_next_one(tmp_path: Path) -> None:
     (member,), disks = await _members(tmp_path, "a")
     node, disk = member.node, disks["a"]
     await leader_of([member])

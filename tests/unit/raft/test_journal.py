@@ -141,7 +141,7 @@ def test_a_lost_journal_is_not_replaced_by_an_empty_one(tmp_path: Path) -> None:
         LmdbStore(tmp_path)
 
 
-def test_what_a_killed_process_wrote_is_durable_before_it_counts(
+def test_data_that_a_killed_process_wrote_is_durable_before_it_counts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The kernel may hold a batch that never reached the disk; a power failure would take it back."""

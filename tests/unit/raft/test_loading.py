@@ -71,7 +71,7 @@ def test_snapshots_are_kept_checked_and_reaped(tmp_path: Path) -> None:
         load(log_of([1, 1, 1], first=11), store)
 
 
-def test_what_replaces_a_later_snapshot_is_not_reaped(tmp_path: Path) -> None:
+def test_a_snapshot_that_replaces_a_later_one_is_not_reaped(tmp_path: Path) -> None:
     store = FileSnapshotStore(tmp_path)
     for index in (30, 40):
         take(store, index, term=5)

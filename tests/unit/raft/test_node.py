@@ -59,7 +59,7 @@ async def test_a_lone_server_leads_immediately_and_keeps_its_state(tmp_path: Pat
     await again.stop()
 
 
-async def test_leadership_is_confirmed_once_for_all_who_ask_at_the_same_time(
+async def test_leadership_is_confirmed_once_for_all_concurrent_readers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rounds: list[int] = []

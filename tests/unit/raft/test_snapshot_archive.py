@@ -1,4 +1,4 @@
-"""Snapshot archives: whole ones come back, all others are refused in Consul's words."""
+"""Snapshot archives: whole ones come back, all others are refused with Consul's messages."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_other_programs_read_it() -> None:
         assert len(sums.read().splitlines()) == 2
 
 
-def test_it_ends_where_go_expects_the_end() -> None:
+def test_the_archive_ends_where_go_expects_the_end() -> None:
     tar = gzip.decompress(archive(b"x" * 512))
     # Header and content of three files, a block each, but for a longer meta.json; two zero blocks.
     assert tar.endswith(bytes(1024))
@@ -129,7 +129,7 @@ NO_ARCHIVES = [
 
 
 @pytest.mark.parametrize("number", range(len(NO_ARCHIVES)))  # as ids the bytes would differ
-def test_what_is_no_archive(number: int) -> None:
+def test_invalid_archives_are_refused(number: int) -> None:
     data, text = NO_ARCHIVES[number]
     with pytest.raises(ArchiveError) as refusal:
         read(data)
@@ -164,7 +164,9 @@ def test_no_file_comes_twice() -> None:
         read(gzip.compress(tar + tar + bytes(1024)))
 
 
-def test_what_the_disk_has_no_space_for_is_not_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_archive_that_exceeds_the_free_space_is_not_written(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(snapshot_archive, "usable_bytes", lambda _: 1000)
     with tempfile.TemporaryFile() as state:
         with pytest.raises(ArchiveError, match="1200 bytes do not fit on the disk"):
@@ -173,7 +175,7 @@ def test_what_the_disk_has_no_space_for_is_not_written(monkeypatch: pytest.Monke
         assert read_archive(io.BytesIO(archive(b"x" * 1000)), state).size == 1000
 
 
-def test_what_is_behind_the_end_is_not_unpacked_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trailing_data_is_not_unpacked_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_archive, "_TRAILING_BYTES_MAX", 3 << 20)
     with pytest.raises(ArchiveError, match="4194304 unread uncompressed bytes remain"):
         read(WHOLE + gzip.compress(bytes(40 << 20)))

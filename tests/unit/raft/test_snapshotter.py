@@ -286,7 +286,9 @@ async def test_a_snapshot_from_the_end_of_time_is_refused(tmp_path: Path, index:
     await node.aclose()
 
 
-async def test_what_is_sent_is_what_the_log_begins_with(tmp_path: Path) -> None:
+async def test_the_snapshot_that_is_sent_is_the_one_that_the_log_begins_with(
+    tmp_path: Path,
+) -> None:
     """Not one that is about to be taken over; and nothing by who does not lead any more."""
     node, _ = await _alone(tmp_path)
     taken = await node.snapshot()

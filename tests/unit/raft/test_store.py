@@ -182,7 +182,7 @@ def test_a_large_log_of_the_first_format(tmp_path: Path) -> None:
     store.close()
 
 
-def test_what_is_missing_from_a_log_is_noticed(tmp_path: Path) -> None:
+def test_a_gap_in_a_log_is_noticed(tmp_path: Path) -> None:
     def without_vote(txn: lmdb.Transaction, logs: Any, conf: Any) -> None:
         txn.delete(b"HardState", db=conf)
 

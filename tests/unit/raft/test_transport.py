@@ -124,11 +124,11 @@ async def test_a_leader_that_takes_no_response_is_reported_too() -> None:
     assert handler.lost == "a:1"
 
 
-async def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> None:
-    asked: list[str] = []
+async def test_a_second_leader_that_is_lost_is_requested_beside_the_first() -> None:
+    requests: list[str] = []
 
     async def refuses(address: str) -> bool:
-        asked.append(address)
+        requests.append(address)
         await asyncio.sleep(3600)
         return False
 
@@ -146,12 +146,12 @@ async def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> N
         engine.core = cast("Raft", core)
         engine.connection_lost("a:1")
         engine.connection_lost("a:1")
-        await until(lambda: asked)
+        await until(lambda: requests)
         core.state.leader = ("b", "b:1")
         engine.connection_lost("b:1")
-        await until(lambda: "b:1" in asked)
+        await until(lambda: "b:1" in requests)
         await scope.aclose()
-    assert asked == ["a:1", "b:1"]
+    assert requests == ["a:1", "b:1"]
     await engine.disk.drain()
 
 
@@ -230,7 +230,7 @@ async def test_a_leader_that_vanishes_while_it_sends_a_snapshot_is_not_waited_fo
     assert handler.error == "no more of the snapshot came for 0.05 s"
 
 
-async def test_what_is_not_wanted_of_a_snapshot_is_no_request() -> None:
+async def test_the_unread_rest_of_a_snapshot_is_not_parsed_as_a_request() -> None:
     class Handler(_Handler):
         @override
         async def install(self, request: object, chunks: object) -> tuple[RaftResponse | None, str]:
@@ -387,7 +387,7 @@ async def test_repeated_requests_are_read_correctly_however_they_are_cut(size: i
         await sending
 
 
-async def test_short_requests_are_answered_synchronously_but_only_so_many_may_wait() -> None:
+async def test_short_requests_are_served_synchronously_but_only_so_many_may_wait() -> None:
     request = encode_request(
         AppendEntriesRequest(1, b"a:1", entries=(Entry(1, 1, LogType.COMMAND, b"x"),))
     )

@@ -33,7 +33,7 @@ async def members_apart(path: Path, names: str) -> AsyncIterator[list[Member]]:
         await own.stop()
 
 
-async def test_writes_of_many_are_answered_in_order_by_every_member(tmp_path: Path) -> None:
+async def test_writes_of_many_are_served_in_order_by_every_member(tmp_path: Path) -> None:
     async with members_apart(tmp_path, "abc") as members:
         leader = await leader_of(members)
         follower = next(member for member in members if member is not leader)
@@ -48,7 +48,7 @@ async def test_writes_of_many_are_answered_in_order_by_every_member(tmp_path: Pa
         await until(lambda: not leader.node.is_leader and leader.leading == [True, False])
 
 
-async def test_what_a_slow_state_machine_has_not_applied_stays_in_the_log(
+async def test_entries_that_a_slow_state_machine_has_not_applied_stay_in_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applier, "AHEAD_BYTES_MAX", 8 << 10)

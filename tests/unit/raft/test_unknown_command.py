@@ -22,7 +22,7 @@ def _member(path: Path) -> Member:
     return member
 
 
-async def test_it_stops_with_an_error_that_says_what_to_do(tmp_path: Path) -> None:
+async def test_the_server_stops_with_an_error_that_says_what_to_do(tmp_path: Path) -> None:
     member = _member(tmp_path)
     await member.listen()
     await member.start()

@@ -127,7 +127,7 @@ async def test_other_requests_are_other_entries() -> None:
         assert len(cache) == 5
 
 
-async def test_waiting_for_a_newer_answer() -> None:
+async def test_waiting_for_a_newer_response() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         waiting = asyncio.ensure_future(
@@ -143,7 +143,7 @@ async def test_waiting_for_a_newer_answer() -> None:
         assert (value.index, meta.hit, meta.index) == (6, False, 6)
 
 
-async def test_errors_keep_the_old_answer_and_tell_its_age() -> None:
+async def test_errors_keep_the_old_response_and_report_its_age() -> None:
     async with running_cache() as (cache, servers):
         servers.error = NoServersError()
         with pytest.raises(NoServersError):
@@ -166,12 +166,12 @@ async def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> No
         servers.change(NoServersError())
         await until(lambda: len(servers.calls) >= 5)
         await pass_iterations()
-        # The first response, three failures at once, and one after which it waits.
+        # The first response, three immediate failures, and one after which it waits.
         assert len(servers.calls) == 1 + cache_module.BACKOFF_AFTER + 1
 
 
 @pytest.mark.asyncio_loop  # the clock of uvloop counts whole milliseconds
-async def test_answers_that_nobody_refreshes() -> None:
+async def test_responses_that_nobody_refreshes() -> None:
     async with running_cache() as (cache, servers):
         request = DatacentersRequest()
         assert (await cache.get(DATACENTERS, request))[0] == ["dc1"]
@@ -186,7 +186,7 @@ async def test_answers_that_nobody_refreshes() -> None:
         assert len(servers.calls) == 3
 
 
-async def test_entries_nobody_asks_for_expire() -> None:
+async def test_entries_nobody_requests_expire() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(replace(HEALTH_SERVICES, ttl_s=0.02), REQUEST)
         await until(lambda: len(cache) == 0)
@@ -196,7 +196,7 @@ async def test_entries_nobody_asks_for_expire() -> None:
         assert len(servers.calls) == calls
 
 
-async def test_the_least_recently_asked_for_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_least_recently_used_entry_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_MAX", 2)
     async with running_cache() as (cache, _):
         for name in ("a", "b", "a", "c"):
@@ -206,7 +206,7 @@ async def test_the_least_recently_asked_for_makes_room(monkeypatch: pytest.Monke
         assert not (await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name="b")))[1].hit
 
 
-async def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
+async def test_a_response_that_nobody_requests_is_refreshed_a_few_times_only() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
@@ -216,7 +216,7 @@ async def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -
         assert len(cache) == 0
 
 
-async def test_a_response_that_is_asked_for_between_changes_is_kept_fresh() -> None:
+async def test_a_response_that_is_requested_between_changes_is_kept_fresh() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
@@ -225,7 +225,7 @@ async def test_a_response_that_is_asked_for_between_changes_is_kept_fresh() -> N
             assert (await cache.get(HEALTH_SERVICES, REQUEST))[1].hit
 
 
-async def test_a_client_that_asks_for_much_makes_room_at_its_own_expense(
+async def test_a_client_that_requests_much_evicts_its_own_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_PER_CLIENT_MAX", 2)
@@ -239,7 +239,7 @@ async def test_a_client_that_asks_for_much_makes_room_at_its_own_expense(
         assert (await cache.get(HEALTH_SERVICES, REQUEST))[1].hit
 
 
-async def test_what_there_is_no_capacity_for_is_asked_of_the_servers(
+async def test_requests_beyond_the_capacity_go_to_the_servers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_PER_CLIENT_MAX", 1)
@@ -254,7 +254,7 @@ async def test_what_there_is_no_capacity_for_is_asked_of_the_servers(
         assert (await waiting)[0].index == 6
 
 
-async def test_large_answers_make_room_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_responses_evict_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_entries, "BYTES_MAX", 50_000)
     async with running_cache() as (cache, servers):
         servers.nodes = [CheckServiceNode(Node(node="n" * 20), NodeService())] * 100
@@ -301,7 +301,7 @@ async def test_a_response_is_measured_without_encoding_it() -> None:
             tracemalloc.stop()
 
 
-async def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
+async def test_nothing_is_cached_for_tokens_that_may_not_read_it() -> None:
     async with running_cache() as (cache, servers):
         servers.authorizer = Authorizer(NO_RULES, default_allow=False)
         for _ in range(2):
@@ -310,7 +310,7 @@ async def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
         assert len(cache) == 0
 
 
-def test_no_kind_of_answer_is_refreshed_for_a_token_without_permissions() -> None:
+def test_no_kind_of_response_is_refreshed_for_a_token_without_permissions() -> None:
     match = SimpleNamespace(entries=[SimpleNamespace(name="web")])
     request = SimpleNamespace(service_name="web", name="web", node="n1", match=match)
     kinds = [kind for kind in vars(cache_types).values() if isinstance(kind, cache_types.CacheType)]
@@ -353,7 +353,7 @@ async def test_a_token_that_is_gone_gets_nothing_from_memory() -> None:
             await cache.get(HEALTH_SERVICES, REQUEST)
 
 
-async def test_other_permissions_have_the_servers_asked_anew() -> None:
+async def test_other_permissions_have_the_servers_queried_anew() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         servers.authorizer = AllowAll()
@@ -363,7 +363,7 @@ async def test_other_permissions_have_the_servers_asked_anew() -> None:
         assert meta.hit
 
 
-async def test_who_waited_is_authorized_again() -> None:
+async def test_a_request_that_waited_is_authorized_again() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
         wait = {"min_query_index": 5, "max_query_time_ns": 20_000_000}
@@ -398,7 +398,9 @@ async def test_the_task_of_a_removed_entry_is_freed_without_the_garbage_collecto
         async with running_cache() as (cache, servers):
             await cache.get(HEALTH_SERVICES, REQUEST)
             await until(lambda: len(servers.calls) > 1)
-            (task,) = (weakref.ref(one) for one in asyncio.all_tasks() if "cache" in one.get_name())
+            (task,) = (
+                weakref.ref(task) for task in asyncio.all_tasks() if "cache" in task.get_name()
+            )
             cache._entries.remove(next(iter(cache._entries)))
             for _ in range(20):
                 await asyncio.sleep(0)

@@ -46,57 +46,59 @@ class World:
         write = KVSRequest(op=KV_SET, dir_ent=DirEntry.of("k", b"v"))
         self.fsm.apply(3, encode_command(MessageType.KVS, write))
 
-    async def ask(self, method: str = "M", who: AllowAll | None = None, **fields: object) -> object:
-        asked: ServiceSpecificRequest = ServiceSpecificRequest(
+    async def send_request(
+        self, method: str = "M", authorizer: AllowAll | None = None, **fields: object
+    ) -> object:
+        request: ServiceSpecificRequest = ServiceSpecificRequest(
             **{"service_name": "web", **fields}  # type: ignore[arg-type]
         )
-        reading = self.reads.get(method, asked, who or self.everyone, self.evaluate)
+        reading = self.reads.get(method, request, authorizer or self.everyone, self.evaluate)
         return (await reading).value.keys
 
 
 async def test_a_caller_that_queries_the_same_gets_the_same_object() -> None:
     world = World()
-    first = await world.ask()
-    assert await world.ask(min_query_index=5, max_query_time_ns=9, token="t") is first
+    first = await world.send_request()
+    assert await world.send_request(min_query_index=5, max_query_time_ns=9, token="t") is first
     assert world.count == 1
 
 
-async def test_what_differs_is_another_query() -> None:
+async def test_requests_that_differ_are_separate_queries() -> None:
     world, other = World(), AllowAll()
     for _ in range(2):
-        await world.ask()
-        await world.ask("N")
-        await world.ask(who=other)
-        await world.ask(service_tags=["a"])
-        await world.ask(node_meta_filters={"k": "v"})
-        await world.ask(connect=True)
-        await world.ask(source=QuerySource(node="\udcff is no UTF-8"))
+        await world.send_request()
+        await world.send_request("N")
+        await world.send_request(authorizer=other)
+        await world.send_request(service_tags=["a"])
+        await world.send_request(node_meta_filters={"k": "v"})
+        await world.send_request(connect=True)
+        await world.send_request(source=QuerySource(node="\udcff is no UTF-8"))
     assert world.count == 7
 
 
 async def test_a_commit_ends_what_was_shared() -> None:
     world = World()
-    await world.ask()
+    await world.send_request()
     world.write()
-    await world.ask()
+    await world.send_request()
     assert world.count == 2
 
 
 async def test_a_caller_that_queries_while_an_evaluation_is_in_flight_waits_for_it() -> None:
     world = World(steps=10)
-    answers = await asyncio.gather(*(world.ask() for _ in range(100)))
-    assert all(answer is answers[0] for answer in answers)
+    responses = await asyncio.gather(*(world.send_request() for _ in range(100)))
+    assert all(response is responses[0] for response in responses)
     assert world.count == 1
 
 
 async def test_a_caller_that_queries_after_a_commit_does_not_get_what_began_before_it() -> None:
     world = World(steps=1000)
-    first = asyncio.create_task(world.ask())
+    first = asyncio.create_task(world.send_request())
     for _ in range(10):
         await asyncio.sleep(0)
     assert world.count == 1
     world.write()
-    assert await world.ask() == [2]
+    assert await world.send_request() == [2]
     assert await first == [1]
 
 
@@ -106,7 +108,7 @@ async def test_an_evaluation_goes_on_only_while_somebody_waits(
 ) -> None:
     monkeypatch.setattr(single_flight, "LINGER_S", 0.0)
     world = World(steps=50)
-    tasks = [asyncio.create_task(world.ask()) for _ in range(1 + others)]
+    tasks = [asyncio.create_task(world.send_request()) for _ in range(1 + others)]
     await asyncio.sleep(0)
     tasks[0].cancel()
     await asyncio.wait(tasks)
@@ -119,7 +121,7 @@ async def test_an_evaluation_goes_on_only_while_somebody_waits(
 async def test_memory_is_bounded() -> None:
     world = World()
     for number in range(3 * ENTRIES_MAX):
-        await world.ask(service_name=str(number))
+        await world.send_request(service_name=str(number))
     assert len(world.reads) <= ENTRIES_MAX
 
 
@@ -135,13 +137,13 @@ async def test_responses_with_many_rows_are_not_all_kept() -> None:
 
     world.evaluate = many  # type: ignore[method-assign]
     for number in range(20):
-        await world.ask(service_name=str(number))
+        await world.send_request(service_name=str(number))
         assert len(world.reads) <= 5
 
 
 async def test_a_query_with_very_many_items_is_neither_compared_nor_kept() -> None:
     world = World()
-    await world.ask(service_tags=["a"] * (REQUEST_BYTES_MAX))
+    await world.send_request(service_tags=["a"] * (REQUEST_BYTES_MAX))
     assert len(world.reads) == 0
-    await world.ask(service_tags=["a"] * 100)
+    await world.send_request(service_tags=["a"] * 100)
     assert len(world.reads) == 1

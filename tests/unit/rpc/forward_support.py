@@ -1,4 +1,4 @@
-"""A forwarder on a server whose leadership, routes and answers are set by the test."""
+"""A forwarder on a server whose leadership, routes and responses are set by the test."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ HERE = kv.KeyRequest(datacenter="dc1", key="a")
 THERE = kv.KeyRequest(datacenter="dc2", key="a")
 WRITE = kv.KVSRequest(datacenter="dc2", op=kv.KV_SET, dir_ent=kv.DirEntry.of("a"))
 LOCAL_WRITE = kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=kv.DirEntry.of("a"))
-ANSWER = kv.IndexedDirEntries(index=7, entries=[kv.DirEntry.of("a")])
+RESPONSE = kv.IndexedDirEntries(index=7, entries=[kv.DirEntry.of("a")])
 PEER = PeerInfo(("192.0.2.1", 99))
 
 
@@ -64,7 +64,7 @@ class FakeServer:
     failed: list[Destination] = field(default_factory=list)
     on_send: Callable[[], None] = lambda: None
     before_send: Callable[[Destination], Awaitable[object]] | None = None
-    answers_pings: bool = True
+    responds_to_pings: bool = True
     hung: str = ""
     """The node that answers no ping although others do."""
     answering_again: list[str] = field(default_factory=list)
@@ -75,7 +75,7 @@ class FakeServer:
         )
 
     async def _ping(self, to: Destination, _deadline: float) -> bool:
-        return self.answers_pings and to.node != self.hung
+        return self.responds_to_pings and to.node != self.hung
 
     def is_whole(self) -> bool:
         return self.whole
@@ -135,7 +135,7 @@ def new_forwarder(
     on_apply: Callable[[], None] = lambda: None,
 ) -> Forwarder:
     async def get(_request: Any, call: Call) -> Any:
-        return ANSWER
+        return RESPONSE
 
     async def apply(_request: Any, call: Call) -> Any:
         on_apply()

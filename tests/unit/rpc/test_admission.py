@@ -26,13 +26,13 @@ from proconsul.rpc.table import (
     Endpoint,
     EndpointTable,
 )
-from proconsul.runtime import scheduler as turns_module
+from proconsul.runtime import scheduler as scheduler_module
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
 from tests.unit.rpc.forward_support import (
-    ANSWER,
     PEER,
+    RESPONSE,
     FakeServer,
 )
 
@@ -42,7 +42,7 @@ pytestmark = pytest.mark.virtual_time
 async def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
     async def get(_request: Any, _call: Call) -> Any:
         clients.append(client.get())
-        return ANSWER
+        return RESPONSE
 
     clients: list[object] = []
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get, needs_token=False)])
@@ -83,7 +83,7 @@ async def _start_calls(
     return calls
 
 
-async def test_what_requests_expand_to_is_limited_over_all_streams(
+async def test_the_decoded_size_of_requests_is_limited_over_all_streams(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
@@ -134,7 +134,7 @@ async def test_callers_without_a_token_share_one_part_of_the_memory_whatever_the
 async def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
+    monkeypatch.setattr(scheduler_module, "WAITING_MAX", 0)
     response = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
     decoding = decode_response(methods.TXN_APPLY, encode(response))
     assert await decoding == response
@@ -162,14 +162,14 @@ async def _never(_request: Any, _call: Call) -> Any:
     raise AssertionError("the handler was called")
 
 
-async def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
+async def test_a_write_whose_response_cannot_be_encoded_now_has_an_unknown_outcome(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def long_answer(_request: Any, _call: Call) -> Any:
+    async def long_response(_request: Any, _call: Call) -> Any:
         return txn.TxnResponse([txn.TxnResult(kv=kv.DirEntry.of("a"))] * 10_000)
 
-    monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
-    table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, long_answer)])
+    monkeypatch.setattr(scheduler_module, "WAITING_MAX", 0)
+    table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, long_response)])
     server = FakeServer(is_leader=True)
     forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):

@@ -202,7 +202,7 @@ async def test_a_connection_has_one_batch_stream() -> None:
         assert (first.broken, second.broken) == (False, True)
 
 
-async def test_unread_replies_are_counted_and_end_the_stream() -> None:
+async def test_unread_replies_are_counted_and_close_the_stream() -> None:
     async with linked() as link:
         stream = await link.raw_stream()
         for number in range(100):

@@ -49,12 +49,12 @@ async def now(store: Store) -> QueryResult[DirEntry | None]:
 
 def test_waits_are_bounded_and_jittered() -> None:
     limits, rng = BlockingLimits(300.0, 600.0), random.Random(0)
-    for asked_s, least, most in ((0, 300, 318.75), (10, 10, 10.625), (9999, 600, 637.5)):
-        waits = [wait_s(int(asked_s * 1e9), limits, rng) for _ in range(100)]
+    for requested_s, least, most in ((0, 300, 318.75), (10, 10, 10.625), (9999, 600, 637.5)):
+        waits = [wait_s(int(requested_s * 1e9), limits, rng) for _ in range(100)]
         assert least <= min(waits) < max(waits) <= most
 
 
-async def test_answers_immediately_without_an_index_or_with_an_old_one() -> None:
+async def test_a_query_returns_immediately_without_an_index_or_with_an_old_one() -> None:
     table = _Table(5)
     assert await block(table.query, 0, 60.0) == (5, "value 5")
     assert await block(table.query, 4, 60.0) == (5, "value 5")
@@ -87,7 +87,7 @@ async def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
     found, row = await asyncio.wait_for(waiting, 10)
     assert row is not None
     assert (found, row.value) == (index, b"restored")
-    # Whoever asks of the restored state waits for its next change.
+    # A caller that asks of the restored state waits for its next change.
     waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), index, 60.0))
     await asyncio.sleep(0)
     store.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("other")))
@@ -96,7 +96,7 @@ async def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
+async def test_a_server_that_lags_behind_the_requested_index_waits() -> None:
     table = _Table(3)
     waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
     await asyncio.sleep(0)
@@ -120,7 +120,7 @@ async def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
     assert not table.callbacks
 
 
-async def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
+async def test_queries_that_time_out_together_return_a_few_at_a_time() -> None:
     table = _Table(5)
     waiting = [asyncio.create_task(block(table.query, 5, 0.01)) for _ in range(400)]
     await asyncio.sleep(0)
@@ -166,8 +166,8 @@ async def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_
     assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
 
 
-@pytest.mark.parametrize(("asked_s", "longest_s"), [(0, 1700), (16, 17), (9000, 3400)])
-def test_a_forwarded_query_may_wait_as_long_as_configured(asked_s: int, longest_s: int) -> None:
+@pytest.mark.parametrize(("requested_s", "longest_s"), [(0, 1700), (16, 17), (9000, 3400)])
+def test_a_forwarded_query_may_wait_as_long_as_configured(requested_s: int, longest_s: int) -> None:
     """Consul #10299, #15541."""
-    request = DCSpecificRequest(min_query_index=1, max_query_time_ns=asked_s * 10**9)
+    request = DCSpecificRequest(min_query_index=1, max_query_time_ns=requested_s * 10**9)
     assert deadline_of(request, 0, BlockingLimits(1600, 3200)) == longest_s + CALL_S

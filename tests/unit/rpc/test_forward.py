@@ -34,10 +34,10 @@ from proconsul.testing.waiting import until
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from tests.unit.rpc.forward_support import (
-    ANSWER,
     HERE,
     LOCAL_WRITE,
     PEER,
+    RESPONSE,
     THERE,
     WRITE,
     FakeServer,
@@ -61,13 +61,13 @@ async def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None
     assert budgets == [Cost.WRITE.computing_s]
 
 
-async def test_the_leader_answers_itself_from_process_and_network() -> None:
+async def test_the_leader_serves_calls_itself_from_process_and_network() -> None:
     server = FakeServer(is_leader=True)
     forwarder = new_forwarder(server)
-    assert await forwarder.call(methods.KVS_GET, HERE) == ANSWER
-    assert forwarder.try_call(methods.KVS_GET, HERE) == ANSWER
+    assert await forwarder.call(methods.KVS_GET, HERE) == RESPONSE
+    assert forwarder.try_call(methods.KVS_GET, HERE) == RESPONSE
     body = await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
-    assert decode(b"".join(body), kv.IndexedDirEntries) == ANSWER
+    assert decode(b"".join(body), kv.IndexedDirEntries) == RESPONSE
     assert not server.sent
 
 
@@ -77,7 +77,7 @@ async def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
 ) -> None:
     monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 8)
     server = FakeServer(
-        led_by=server_at("s1"), known={"dc2": [server_at("s2")]}, outcomes=[encode(ANSWER)]
+        led_by=server_at("s1"), known={"dc2": [server_at("s2")]}, outcomes=[encode(RESPONSE)]
     )
     server.before_send = lambda _: asyncio.sleep(1)
     forwarder = new_forwarder(server)
@@ -86,7 +86,7 @@ async def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
         client.set(owner)
         request = kv.KeyRequest(datacenter=datacenter, key="a", min_query_index=index)
         try:
-            return bool(await forwarder.call(methods.KVS_GET, request) == ANSWER)
+            return bool(await forwarder.call(methods.KVS_GET, request) == RESPONSE)
         except BusyError:
             return False
 
@@ -102,7 +102,7 @@ async def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
 ) -> None:
     monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 64)
     monkeypatch.setattr("proconsul.rpc.admission.caller", lambda *_, **__: ANONYMOUS)
-    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(RESPONSE)])
     server.before_send = lambda _: asyncio.sleep(1)
     forwarder, query = new_forwarder(server), encode(kv.KeyRequest(key="a", min_query_index=7))
 
@@ -133,7 +133,7 @@ async def test_malformed_calls_are_the_callers_fault() -> None:
         await forwarder.dispatch("KVS.Get", b"\xc1", PEER)
 
 
-def test_what_has_to_wait_is_not_tried() -> None:
+def test_a_call_that_has_to_wait_is_not_tried_synchronously() -> None:
     forwarder = new_forwarder(FakeServer(is_leader=True))
     assert forwarder.try_call(methods.KVS_APPLY, WRITE) is None
     assert forwarder.try_call(methods.STATUS_PING, None) is None
@@ -143,13 +143,13 @@ def test_what_has_to_wait_is_not_tried() -> None:
         assert forwarder.try_call(methods.KVS_GET, request) is None
 
 
-async def test_followers_forward_and_answer_stale_reads_once_in_step() -> None:
-    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+async def test_followers_forward_and_serve_stale_reads_once_in_step() -> None:
+    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(RESPONSE)])
     forwarder = new_forwarder(server)
-    assert await forwarder.call(methods.KVS_GET, HERE) == ANSWER
+    assert await forwarder.call(methods.KVS_GET, HERE) == RESPONSE
     assert server.sent == [(server_at("s1"), "KVS.Get", encode(HERE))]
     stale = kv.KeyRequest(datacenter="dc1", key="a", allow_stale=True)
-    assert forwarder.try_call(methods.KVS_GET, stale) == ANSWER
+    assert forwarder.try_call(methods.KVS_GET, stale) == RESPONSE
     server.heard = False
     assert forwarder.try_call(methods.KVS_GET, stale) is None
 
@@ -167,7 +167,7 @@ async def test_only_reads_that_do_not_block_share_a_request(
     method: Method, request_: Any, sent: int
 ) -> None:
     server = FakeServer(
-        led_by=server_at("s1"), outcomes=[encode(ANSWER if method.is_read else True)]
+        led_by=server_at("s1"), outcomes=[encode(RESPONSE if method.is_read else True)]
     )
     server.before_send = lambda _: asyncio.sleep(0.001)
     forwarder = new_forwarder(server)
@@ -181,17 +181,17 @@ async def test_without_a_leader_calls_are_held_and_then_refused() -> None:
     with pytest.raises(errors.NoLeaderError):
         await forwarder.call(methods.KVS_GET, HERE)
     asyncio.get_running_loop().call_later(0.02, setattr, server, "is_leader", True)
-    assert (await new_forwarder(server, hold_s=5.0).call(methods.KVS_GET, HERE)) == ANSWER
+    assert (await new_forwarder(server, hold_s=5.0).call(methods.KVS_GET, HERE)) == RESPONSE
     server.is_leaving = True
     with pytest.raises(errors.NoLeaderError):
         await forwarder.call(methods.KVS_GET, HERE)
 
 
 @pytest.mark.parametrize(
-    ("method", "answer"), [(methods.KVS_GET, ANSWER), (methods.KVS_APPLY, True)]
+    ("method", "response"), [(methods.KVS_GET, RESPONSE), (methods.KVS_APPLY, True)]
 )
-async def test_a_leader_answers_once_it_has_applied_what_others_committed(
-    method: Method, answer: Any
+async def test_a_leader_responds_once_it_has_applied_what_others_committed(
+    method: Method, response: Any
 ) -> None:
     server = FakeServer(is_leader=True, whole=False, led_by=server_at("s1"))
     forwarder = new_forwarder(server, hold_s=30.0)
@@ -202,7 +202,7 @@ async def test_a_leader_answers_once_it_has_applied_what_others_committed(
     assert not held.done()
     server.whole = True
     forwarder.leader_changed()
-    assert await asyncio.wait_for(held, 5) == answer
+    assert await asyncio.wait_for(held, 5) == response
     assert server.sent == []
 
 
@@ -225,13 +225,13 @@ async def test_a_leader_answers_once_it_has_applied_what_others_committed(
 async def test_only_what_cannot_happen_twice_is_repeated(
     failure: Exception, *, write_again: bool, read_again: bool
 ) -> None:
-    for name, request, answer, again in (
+    for name, request, response, again in (
         (methods.KVS_APPLY, LOCAL_WRITE, True, write_again),
-        (methods.KVS_GET, HERE, ANSWER, read_again),
+        (methods.KVS_GET, HERE, RESPONSE, read_again),
     ):
-        server = FakeServer(led_by=server_at("s1"), outcomes=[failure, encode(answer)])
+        server = FakeServer(led_by=server_at("s1"), outcomes=[failure, encode(response)])
         if again:
-            assert await new_forwarder(server).call(name, request) == answer
+            assert await new_forwarder(server).call(name, request) == response
         else:
             with pytest.raises(ProconsulError) as raised:
                 await new_forwarder(server).call(name, request)
@@ -287,10 +287,10 @@ async def test_calls_go_on_as_soon_as_a_leader_is_known() -> None:
 
 async def test_a_query_is_held_anew_at_each_change_of_leaders_however_old_it_is() -> None:
     server = FakeServer(
-        led_by=server_at("s1"), outcomes=[LostError(safe=False)] * 2 + [encode(ANSWER)]
+        led_by=server_at("s1"), outcomes=[LostError(safe=False)] * 2 + [encode(RESPONSE)]
     )
     server.before_send = lambda _: asyncio.sleep(0.15)
-    assert await new_forwarder(server, hold_s=0.1).call(methods.KVS_GET, HERE) == ANSWER
+    assert await new_forwarder(server, hold_s=0.1).call(methods.KVS_GET, HERE) == RESPONSE
     assert len(server.sent) == 3
 
 
@@ -308,7 +308,7 @@ async def test_a_silent_leader_is_not_waited_for_once_another_leads(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forward, "SUPERSEDED_S", 0.01)
-    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(RESPONSE)])
     forwarder = new_forwarder(server)
     silence = asyncio.Event()
     server.before_send = lambda to: silence.wait() if to.node == "s1" else asyncio.sleep(0)
@@ -325,19 +325,19 @@ async def test_a_silent_leader_is_not_waited_for_once_another_leads(
     except errors.OutcomeUnknownError as error:
         result = str(error)
     assert not forwarder._in_flight
-    asked = [to.node for to, _, _ in server.sent]
+    queried = [to.node for to, _, _ in server.sent]
     if name == methods.KVS_GET:
-        assert (asked, result) == (["s1", "s2"], ANSWER)
+        assert (queried, result) == (["s1", "s2"], RESPONSE)
     else:
-        assert asked == ["s1"]
+        assert queried == ["s1"]
         assert "s1 does not lead any more; the write may or may not" in result
 
 
-async def test_other_datacenters_servers_are_tried_in_turn() -> None:
+async def test_other_datacenters_servers_are_tried_in_order() -> None:
     servers = [server_at(f"s{i}", "dc2") for i in range(5)]
     failure = HopError(DialStage.DIAL, "dc2", "refused")
-    server = FakeServer(known={"dc2": servers}, outcomes=[failure, encode(ANSWER)])
-    assert await new_forwarder(server).call(methods.KVS_GET, THERE) == ANSWER
+    server = FakeServer(known={"dc2": servers}, outcomes=[failure, encode(RESPONSE)])
+    assert await new_forwarder(server).call(methods.KVS_GET, THERE) == RESPONSE
     assert [to for to, _, _ in server.sent] == servers[:2]
     assert server.failed == servers[:1]
 
@@ -366,7 +366,7 @@ async def test_datacenters_without_servers_are_reported_apart() -> None:
         await forwarder.call(methods.KVS_GET, kv.KeyRequest(datacenter="dc9"))
 
 
-async def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
+async def test_a_route_that_is_missing_is_complained_of_once_in_a_while(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failure = HopError(DialStage.DIAL, "dc2", "refused")
@@ -394,7 +394,7 @@ async def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
     monkeypatch.setattr(cross_dc, "SLOW_S", 0.0)
     monkeypatch.setattr(outages, "PAUSE_S", 0.01)
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[TimeoutError()])
-    server.answers_pings = False
+    server.responds_to_pings = False
     forwarder = new_forwarder(server)
 
     async def calls() -> int:
@@ -409,7 +409,7 @@ async def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
     assert await calls() == 2
     await until(lambda: server.outages.error("dc2"))
     assert await calls() == 0
-    server.answers_pings = True
+    server.responds_to_pings = True
     await until(lambda: server.answering_again == ["dc2"])
     assert await calls() == 2
 
@@ -419,7 +419,7 @@ async def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
 ) -> None:
     monkeypatch.setattr(outages, "SLOW_S", 0.01)
     servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
-    server = FakeServer(known={"dc2": servers}, outcomes=[encode(ANSWER), encode(True)])
+    server = FakeServer(known={"dc2": servers}, outcomes=[encode(RESPONSE), encode(True)])
     client.set("a client")
     answered = asyncio.Event()
     server.before_send = lambda _to: answered.wait()
@@ -428,7 +428,7 @@ async def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
     write = asyncio.ensure_future(forwarder.call(methods.KVS_APPLY, WRITE))
     await asyncio.sleep(0.05)
     assert not read.done(), "the datacenter answers its probes, so that the call is only slow"
-    server.answers_pings = False
+    server.responds_to_pings = False
     server.outages.suspect("dc2", TimeoutError())
     with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
         await read
@@ -443,8 +443,8 @@ async def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
 ) -> None:
     """Replication asks again as soon as it answers; a client is spared an error."""
     monkeypatch.setattr(outages, "PROBE_S", 0.01)
-    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(ANSWER)])
-    server.answers_pings = False
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(RESPONSE)])
+    server.responds_to_pings = False
     query = kv.KeyRequest(datacenter="dc2", key="a", min_query_index=5)
     answered = asyncio.Event()
     server.before_send = lambda _to: answered.wait()
@@ -458,7 +458,7 @@ async def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
         await replication
     assert not reader.done()
     answered.set()
-    assert await reader == ANSWER
+    assert await reader == RESPONSE
 
 
 async def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
@@ -466,19 +466,19 @@ async def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
 ) -> None:
     monkeypatch.setattr(outages, "SLOW_S", 0.01)
     servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
-    server = FakeServer(known={"dc2": servers}, outcomes=[encode(ANSWER)], hung="s1")
+    server = FakeServer(known={"dc2": servers}, outcomes=[encode(RESPONSE)], hung="s1")
     client.set("a client")
     never = asyncio.Event()
     server.before_send = lambda to: never.wait() if to.node == "s1" else asyncio.sleep(0)
     async with asyncio.timeout(30):
-        assert await new_forwarder(server).call(methods.KVS_GET, THERE) == ANSWER
+        assert await new_forwarder(server).call(methods.KVS_GET, THERE) == RESPONSE
     assert server.failed == servers[:1]
     assert server.outages.error("dc2") is None
     assert not server.outages._awaited
 
 
 async def test_calls_to_other_datacenters_end() -> None:
-    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(ANSWER)])
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(RESPONSE)])
     query = kv.KeyRequest(
         datacenter="dc2", key="a", min_query_index=5, max_query_time_ns=60 * 10**9
     )
@@ -517,30 +517,30 @@ def test_an_endpoint_is_defined_once() -> None:
 
 async def test_permissions_that_changed_while_a_query_waited_count() -> None:
     server = FakeServer(is_leader=True, permissions={"t": Authorizer(NO_RULES, default_allow=True)})
-    asked: list[tuple[int, bool]] = []
+    queried: list[tuple[int, bool]] = []
 
     async def get(request: Any, call: Call) -> Any:
-        asked.append((request.min_query_index, call.authorizer.key_read("k")))
+        queried.append((request.min_query_index, call.authorizer.key_read("k")))
         if request.min_query_index == 1:
             server.permissions["t"] = Authorizer(NO_RULES, default_allow=False)
         if request.min_query_index == 2:
             del server.permissions["t"]
             server.permissions["other"] = EVERYTHING
-        return ANSWER
+        return RESPONSE
 
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get)])
     forwarder = Forwarder(
         ForwardConfig("dc1", "dc1", 0.1), server, table, Metrics(), random.Random(0)
     )
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=1)
-    assert await forwarder.call(methods.KVS_GET, request) == ANSWER
-    assert asked == [(1, True), (0, False)]
+    assert await forwarder.call(methods.KVS_GET, request) == RESPONSE
+    assert queried == [(1, True), (0, False)]
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=2)
     with pytest.raises(errors.AclNotFoundError):
         await forwarder.call(methods.KVS_GET, request)
 
 
-async def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> None:
+async def test_other_errors_may_precede_that_of_an_unknown_token() -> None:
     server = FakeServer(is_leader=True, permissions={"other": EVERYTHING})
 
     async def get(request: Any, call: Call) -> Any:
@@ -549,7 +549,7 @@ async def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() 
             raise errors.DomainError("Must provide key")
         if request.key == "secret" and not call.authorizer.key_read("secret"):
             raise errors.PermissionDeniedError
-        return ANSWER
+        return RESPONSE
 
     endpoint = Endpoint(methods.KVS_GET, Cost.POINT, get, token_last=True)
     config = ForwardConfig("dc1", "dc1", 0.1)
@@ -567,14 +567,14 @@ async def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() 
 async def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> (
     None
 ):
-    async def sent(method: Method, request: Any, answer: Any) -> int:
-        server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(answer)])
+    async def sent(method: Method, request: Any, response: Any) -> int:
+        server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(response)])
         server.before_send = lambda _: asyncio.sleep(0.001)
         forwarder = new_forwarder(server)
         await asyncio.gather(*(forwarder.call(method, request) for _ in range(10)))
         return len(server.sent)
 
-    assert await sent(methods.KVS_GET, THERE, ANSWER) == 2
+    assert await sent(methods.KVS_GET, THERE, RESPONSE) == 2
     assert await sent(methods.KVS_APPLY, WRITE, True) == 10
 
 
@@ -599,11 +599,11 @@ async def test_calls_of_other_agents_count_against_the_request_limits(
 async def test_equal_reads_are_not_refused_because_their_sender_has_no_capacity_for_the_response() -> (
     None
 ):
-    outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
+    outcomes: list[bytes | Exception] = [encode(RESPONSE), BusyError("busy"), encode(RESPONSE)]
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)
     server.before_send = lambda _: asyncio.sleep(0.001)
     forwarder = new_forwarder(server)
     calls = (forwarder.call(methods.KVS_GET, THERE) for _ in range(4))
     assert [
-        result == ANSWER for result in await asyncio.gather(*calls, return_exceptions=True)
+        result == RESPONSE for result in await asyncio.gather(*calls, return_exceptions=True)
     ] == [True, False, True, True]

@@ -32,11 +32,11 @@ ROWS = b"\xdb" + MB.to_bytes(4, "big") + bytes(MB)
 
 
 class Failing(Service):
-    """Refuses every request at once, and counts the requests of each loop iteration."""
+    """Refuses every request immediately, and counts the requests of each loop iteration."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.by_turn = Counter[int]()
+        self.by_iteration = Counter[int]()
         self._turn = 0
         self._tick()
 
@@ -46,12 +46,12 @@ class Failing(Service):
 
     @override
     async def dispatch(self, method: str, body: bytes, peer: PeerInfo) -> list[bytes]:
-        self.by_turn[self._turn] += 1
+        self.by_iteration[self._turn] += 1
         raise ProconsulError("no such method")
 
 
 class Large(Service):
-    """Answers with a megabyte. All callers of `Test.Shared` get the same object."""
+    """Responds with a megabyte. All callers of `Test.Shared` get the same object."""
 
     @override
     async def dispatch(self, method: str, body: bytes, peer: PeerInfo) -> list[bytes]:
@@ -59,7 +59,7 @@ class Large(Service):
         return [b"\x91", ROWS if method == "Test.Shared" else bytes(bytearray(ROWS)), b""]
 
 
-async def asked(session: YamuxSession, request: bytes) -> YamuxStream:
+async def send_request(session: YamuxSession, request: bytes) -> YamuxStream:
     stream = await session.open_stream()
     stream.write_nowait(request)
     return stream
@@ -70,8 +70,8 @@ async def test_pipelined_requests_that_fail_do_not_hold_the_loop() -> None:
     async with service.listening() as listener:
         stream = await dialled(listener)
         stream.write_nowait(b"\x80\x80" * 500)
-        await until(lambda: service.by_turn.total() == 500)
-        assert max(service.by_turn.values()) == 1
+        await until(lambda: service.by_iteration.total() == 500)
+        assert max(service.by_iteration.values()) == 1
         stream.abort()
 
 
@@ -80,12 +80,12 @@ async def test_requests_on_many_streams_begin_a_few_at_a_time() -> None:
     service = Failing()
     async with service.listening() as listener:
         session = await connected(listener)
-        streams = [await asked(session, b"\x80\x80") for _ in range(200)]
-        await until(lambda: service.by_turn.total() == 200)
+        streams = [await send_request(session, b"\x80\x80") for _ in range(200)]
+        await until(lambda: service.by_iteration.total() == 200)
         for stream in streams:
             stream.write_nowait(b"\x80\x80")
-        await until(lambda: service.by_turn.total() == 400)
-        assert max(service.by_turn.values()) <= 8
+        await until(lambda: service.by_iteration.total() == 400)
+        assert max(service.by_iteration.values()) <= 8
         session.abort()
 
 
@@ -106,11 +106,11 @@ async def test_one_byte_of_a_message_counts_with_the_memory_of_its_decoder(
     async with service.listening() as listener:
         session = await connected(listener)
         for _ in range(100):
-            await asked(session, encode_request("Test.Slow", 1, b"\x80"))
+            await send_request(session, encode_request("Test.Slow", 1, b"\x80"))
         await until(lambda: len(service.calls) == 100)
         assert listener.shared.unfinished.total == 0, "blocking queries are not charged"
         for _ in range(30):
-            await asked(session, b"\x82")
+            await send_request(session, b"\x82")
         await until(lambda: session.closed)
         session.abort()
 
@@ -120,7 +120,7 @@ async def test_a_response_that_is_not_read_is_given_up(monkeypatch: pytest.Monke
     service = Large()
     async with service.listening() as listener:
         session = await connected(listener)
-        stream = await asked(session, encode_request("Test.Own", 1, b"\x80"))
+        stream = await send_request(session, encode_request("Test.Own", 1, b"\x80"))
         await until(lambda: stream.broken)
         assert service.shared.unsent.total == 0
         with pytest.raises(StreamError, match="reset"):
@@ -136,7 +136,9 @@ async def test_unread_responses_are_limited_together_and_shared_rows_count_once(
     service = Large()
     async with service.listening() as listener:
         session = await connected(listener)
-        streams = [await asked(session, encode_request(method, 1, b"\x80")) for _ in range(6)]
+        streams = [
+            await send_request(session, encode_request(method, 1, b"\x80")) for _ in range(6)
+        ]
         await until(lambda: len(service.calls) == 6)
         assert len(service.shared.unsent) == kept
         await until(lambda: sum(not stream.broken for stream in streams) == kept)

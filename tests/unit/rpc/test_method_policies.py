@@ -7,7 +7,14 @@ import pytest
 from proconsul.domain.base import encode
 from proconsul.rpc.methods import KVS_GET, METHODS, policy_of
 from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
-from tests.unit.rpc.forward_support import ANSWER, HERE, THERE, FakeServer, new_forwarder, server_at
+from tests.unit.rpc.forward_support import (
+    HERE,
+    RESPONSE,
+    THERE,
+    FakeServer,
+    new_forwarder,
+    server_at,
+)
 
 
 def _names(condition: Callable[[Method], bool]) -> set[str]:
@@ -64,10 +71,10 @@ def test_an_unknown_method_is_not_repeated_and_needs_a_certificate() -> None:
 
 async def test_a_read_that_is_tried_without_a_task_sends_nothing_to_other_datacenters() -> None:
     server = FakeServer(
-        is_leader=True, known={"dc2": [server_at("s", "dc2")]}, outcomes=[encode(ANSWER)]
+        is_leader=True, known={"dc2": [server_at("s", "dc2")]}, outcomes=[encode(RESPONSE)]
     )
     forwarder = new_forwarder(server)
     forwarder._table[KVS_GET].handler = lambda *_: forwarder.call_datacenter(KVS_GET, "dc2", THERE)
     assert forwarder.try_call(KVS_GET, HERE) is None
     assert server.sent == []
-    assert await forwarder.call(KVS_GET, HERE) == ANSWER
+    assert await forwarder.call(KVS_GET, HERE) == RESPONSE

@@ -59,8 +59,8 @@ async def test_reads_that_arrive_while_one_is_in_flight_share_the_next_request(
     leader.sent[1].set_result(None)
     await _settled()
     leader.sent[2].set_result(None)
-    answers = await asyncio.gather(first, *later, after)
-    assert answers == [b"0", b"1", b"1", b"1", b"2"]
+    responses = await asyncio.gather(first, *later, after)
+    assert responses == [b"0", b"1", b"1", b"1", b"2"]
     assert not leader.calls._in_flight
     assert not leader.calls._next
 
@@ -108,12 +108,14 @@ async def test_the_others_continue_if_the_sender_of_their_request_is_cancelled(
             if not sent.done():
                 sent.set_result(None)
     assert await first == b"0"
-    for answer in await asyncio.gather(*others):
-        assert int(answer) > was_sent
+    for response in await asyncio.gather(*others):
+        assert int(response) > was_sent
     assert sender.cancelled()
 
 
-async def test_an_error_is_the_response_to_all_who_share_the_request(leader: _Leader) -> None:
+async def test_an_error_is_the_response_to_all_callers_that_share_the_request(
+    leader: _Leader,
+) -> None:
     first = leader.read()
     await _settled()
     others = [leader.read() for _ in range(3)]

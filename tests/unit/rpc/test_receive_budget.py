@@ -42,7 +42,7 @@ async def connected(listener: RpcListener, native: NativeDialer | None = None) -
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-async def test_unfinished_messages_of_many_streams_end_the_connection(
+async def test_unfinished_messages_of_many_streams_close_the_connection(
     encrypted: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.ERROR, "proconsul.rpc"):

@@ -1,4 +1,4 @@
-"""Limits on what a server answers in a second, as Consul has them since 1.14."""
+"""Limits on what a server responds in a second, as Consul has them since 1.14."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_togethe
 
 
 @pytest.mark.virtual_time
-async def test_a_permissive_server_refuses_nothing_and_tells(
+async def test_a_permissive_server_refuses_nothing_and_logs_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -55,7 +55,7 @@ async def test_a_permissive_server_refuses_nothing_and_tells(
     assert counter["Labels"] == {
         "limit_type": "global/write", "op": "KVS.Apply", "mode": "permissive",
     }  # fmt: skip
-    assert [one.getMessage() for one in caplog.records if "rate_limit" in one.name] == [
+    assert [record.getMessage() for record in caplog.records if "rate_limit" in record.name] == [
         "RPC exceeded allowed rate limit: rpc=KVS.Apply source_addr=192.0.2.1:5"
         " limit_type=global/write limit_enforced=false"
     ]
@@ -71,7 +71,7 @@ async def test_a_disabled_limit_and_a_negative_one_are_none(rates: Rates) -> Non
 
 
 @pytest.mark.virtual_time
-async def test_who_repairs_a_cluster_gets_through() -> None:
+async def test_requests_that_repair_a_cluster_are_admitted() -> None:
     server = Limited(Rates("enforcing", read_rate=0, write_rate=0))
     assert server.admitted(methods.STATUS_LEADER) == 1000
     assert server.admitted(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS) == 1000
@@ -88,7 +88,7 @@ async def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> Non
         Limited(Rates("enforcing", write_rate=0)).limits.admit(WRITE)
 
 
-def test_a_client_agent_asks_another_server() -> None:
+def test_a_client_agent_queries_another_server() -> None:
     error = remote_error(str(RetryElsewhereError()))
     assert may_repeat(WRITE, error)
 

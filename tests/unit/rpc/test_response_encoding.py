@@ -1,4 +1,4 @@
-"""Long responses are the same bytes, whether they are encoded at once or in steps."""
+"""Long responses are the same bytes, whether they are encoded synchronously or in steps."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ SERVICES = {name: c.NodeService(id=name) for name in NAMES}
 ENTRIES = tuple(kinds.ServiceConfigEntry("service-defaults", name) for name in NAMES)
 
 
-async def parts_of(answer: object) -> list[bytes]:
-    return await encode_response(Encoder(), answer)
+async def parts_of(response: object) -> list[bytes]:
+    return await encode_response(Encoder(), response)
 
 
-async def encoded(answer: object) -> bytes:
-    return b"".join(await parts_of(answer))
+async def encoded(response: object) -> bytes:
+    return b"".join(await parts_of(response))
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 16, 17, 65, 1000, 70_000])
 async def test_a_list(count: int) -> None:
     rows = [kv.DirEntry.of(f"k{number}", b"v" * (number % 40)) for number in range(count)]
-    answer = kv.IndexedDirEntries(entries=rows, index=7, known_leader=True)
-    assert await encoded(answer) == encode(answer)
+    response = kv.IndexedDirEntries(entries=rows, index=7, known_leader=True)
+    assert await encoded(response) == encode(response)
 
 
 async def test_a_map() -> None:
@@ -52,7 +52,7 @@ async def test_names_that_are_not_utf8() -> None:
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         c.IndexedNodeServices(node_services=c.NodeServices(c.Node(), SERVICES)),
         c.IndexedNodeDump(dump=[c.NodeInfo(), c.NodeInfo(services=list(SERVICES.values()))]),
@@ -64,13 +64,13 @@ async def test_names_that_are_not_utf8() -> None:
         ce.IndexedConfigEntries(kind="service-defaults", entries=ENTRIES),
         ce.IndexedGenericConfigEntries(entries=ENTRIES),
     ],
-    ids=lambda answer: type(answer).__name__,
+    ids=lambda response: type(response).__name__,
 )
-async def test_rows_within_rows_survive_a_round_trip(answer: Any) -> None:
-    parts = await parts_of(answer)
+async def test_rows_within_rows_survive_a_round_trip(response: Any) -> None:
+    parts = await parts_of(response)
     data = b"".join(parts)
-    assert data == encode(answer)
-    assert decode_large(data, type(answer)) == answer
+    assert data == encode(response)
+    assert decode_large(data, type(response)) == response
 
 
 def test_a_response_may_be_deeper_than_a_request() -> None:

@@ -46,16 +46,16 @@ def _parts(*parts: bytes) -> SnapshotBody:
 
 
 class _Caller:
-    """Answers with as many bytes as it got, or refuses."""
+    """Responds with as many bytes as it got, or refuses."""
 
     def __init__(self) -> None:
         self.error: Exception | None = None
-        self.asked: list[SnapshotRequest] = []
+        self.requests: list[SnapshotRequest] = []
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
     ) -> tuple[SnapshotResponse, SnapshotBody]:
-        self.asked.append(request)
+        self.requests.append(request)
         if self.error is not None:
             raise self.error
         got = b"".join([part async for part in body])
@@ -83,11 +83,11 @@ async def test_bytes_flow_both_ways() -> None:
     response, result = await call(dialer, TO, request, chunks(*BIG), 99.0)
     assert (response.index, response.known_leader) == (800_000, True)
     assert b"".join([part async for part in result]) == b"".join(BIG)
-    assert caller.asked == [request]
+    assert caller.requests == [request]
     await asyncio.wait(dialer.tasks)
 
 
-async def test_refusals_come_in_the_others_words() -> None:
+async def test_refusals_carry_the_peers_message() -> None:
     caller = _Caller()
     caller.error = NoLeaderError()
     dialer = _Dialer(lambda stream: serve(stream, caller))
@@ -239,7 +239,7 @@ async def test_a_peer_that_takes_or_sends_nothing_holds_nothing(
     assert "sent no bytes" in decode(response, SnapshotResponse).error
 
 
-async def test_who_cannot_be_dialled_has_got_nothing() -> None:
+async def test_a_server_that_cannot_be_dialled_has_got_nothing() -> None:
     class Nowhere:
         async def dial(self, to: Destination, purpose: Purpose, _deadline: float) -> MemoryStream:
             raise HopError(DialStage.DIAL, to.datacenter, "refused")

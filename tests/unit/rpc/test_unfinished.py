@@ -56,7 +56,7 @@ async def dialled(listener: RpcListener, purpose: Purpose = Purpose.RPC_SINGLE) 
     return stream
 
 
-async def test_a_call_larger_than_its_method_needs_is_answered_with_an_error() -> None:
+async def test_a_call_larger_than_its_method_needs_gets_an_error() -> None:
     service = Service()
     async with service.listening() as listener:
         stream = await dialled(listener)

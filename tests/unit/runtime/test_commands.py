@@ -40,15 +40,15 @@ async def test_without_input_a_command_reads_its_end_immediately() -> None:
     assert await output("cat; echo over") == (b"over\n", 0)
 
 
-async def test_what_cannot_be_started() -> None:
+async def test_a_command_that_cannot_be_started_is_an_error() -> None:
     with pytest.raises(CommandFailed, match="/no/such"):
         await start_command(["/no/such"])
 
 
 async def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
     async def leave() -> int:
-        words = shell_command(f"echo $$ > {tmp_path}/pid; sleep 60 & wait")
-        async with await start_command(words):
+        arguments = shell_command(f"echo $$ > {tmp_path}/pid; sleep 60 & wait")
+        async with await start_command(arguments):
             async with asyncio.timeout(10):
                 while not (tmp_path / "pid").exists() or not (tmp_path / "pid").read_text():  # noqa: ASYNC110
                     await asyncio.sleep(0.01)

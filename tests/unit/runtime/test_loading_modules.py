@@ -13,7 +13,7 @@ import pytest
 from proconsul.runtime.workers import load
 
 
-async def test_the_loop_runs_during_an_import_and_a_cancelled_caller_does_not_end_it(
+async def test_the_loop_runs_during_an_import_and_a_cancelled_caller_does_not_stop_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate = threading.Event()

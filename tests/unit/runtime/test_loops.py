@@ -13,7 +13,7 @@ from proconsul.runtime.loops import EventLoop, LoopThread
 TIMEOUT_S = 10.0
 
 
-async def test_a_caller_who_is_cancelled_ends_though_the_work_ended_in_that_moment() -> None:
+async def test_a_caller_that_is_cancelled_ends_though_the_work_ended_in_that_moment() -> None:
     """A leader once kept its routines running after it lost leadership, because both events coincided."""
     other, goes_on, has_ended = LoopThread("other"), threading.Event(), threading.Event()
 
@@ -32,7 +32,7 @@ async def test_a_caller_who_is_cancelled_ends_though_the_work_ended_in_that_mome
     await other.stop()
 
 
-async def test_a_caller_who_is_cancelled_does_not_wait_for_a_loop_that_has_ended() -> None:
+async def test_a_caller_that_is_cancelled_does_not_wait_for_a_loop_that_has_ended() -> None:
     async def work() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
         raise AssertionError("the loop never ran")
 

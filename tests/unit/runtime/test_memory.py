@@ -23,7 +23,7 @@ class FakeHeap:
         self.trims += 1
 
 
-async def test_it_trims_when_much_has_become_free_and_not_again() -> None:
+async def test_the_heap_is_trimmed_when_much_has_become_free_and_not_again() -> None:
     assert TRIM_BYTES_MIN == 16 * MB
     heap = FakeHeap()
     trimmer = Trimmer(heap, lambda: 0)
@@ -35,7 +35,9 @@ async def test_it_trims_when_much_has_become_free_and_not_again() -> None:
     assert heap.trims == 3
 
 
-async def test_it_trims_when_returned_memory_was_used_and_freed_between_two_looks() -> None:
+async def test_the_heap_is_trimmed_when_returned_memory_was_used_and_freed_between_two_looks() -> (
+    None
+):
     heap, resident = FakeHeap(), [50 * MB]
     heap.free = 300 * MB
     trimmer = Trimmer(heap, lambda: resident[0])
@@ -51,7 +53,7 @@ async def test_without_glibc_nothing_happens(monkeypatch: pytest.MonkeyPatch) ->
     assert await Trimmer(None, lambda: 0).trim_if_needed() is False
 
 
-async def test_what_is_freed_below_something_in_use_is_given_back() -> None:
+async def test_memory_that_is_freed_below_something_in_use_is_given_back() -> None:
     heap = system_heap()
     if heap is None:
         pytest.skip("the C library is not glibc 2.33 or newer")

@@ -170,7 +170,7 @@ async def test_an_error_reaches_the_caller_and_frees_the_data(load: Load) -> Non
         gc.enable()
 
 
-def test_callers_are_told_apart_by_tokens_only_where_tokens_have_a_meaning() -> None:
+def test_callers_are_distinguished_by_tokens_only_where_tokens_have_a_meaning() -> None:
     assert caller("1.1.1.1", "made up", acls=False) == caller("1.1.1.1", "", acls=False)
     assert caller("1.1.1.1", "a", acls=True) != caller("1.1.1.1", "b", acls=True)
     assert caller("1.1.1.1", "a", acls=True) != caller("1.1.1.2", "a", acls=True)

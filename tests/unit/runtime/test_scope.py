@@ -10,7 +10,7 @@ from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scope import TaskScope
 
 
-async def test_leaving_a_scope_ends_all_of_it() -> None:
+async def test_leaving_a_scope_stops_all_of_it() -> None:
     ended: list[str] = []
 
     async def stubborn() -> None:

@@ -1,4 +1,4 @@
-"""A unit of `Type=notify` is told when its agent is ready."""
+"""A unit of `Type=notify` is notified when its agent is ready."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proconsul.runtime import systemd
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_the_manager_is_told(
+def test_the_service_manager_is_notified(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool
 ) -> None:
     path = f"{'@' if abstract else ''}{tmp_path}/notify"

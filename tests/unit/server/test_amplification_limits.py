@@ -30,7 +30,7 @@ from proconsul.rpc.encoding import encode_rows
 from proconsul.server.catalog import endpoints
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
-from tests.support.endpoint_support import ServerInMemory, may, registration
+from tests.support.endpoint_support import ServerInMemory, authorizer_for, registration
 
 WEB = c.NodeService(id="web", service="web")
 LONG = "x" * 3000
@@ -74,7 +74,7 @@ def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> Non
         ({"service": replace(WEB, service="É" * 10_000), "checks": CHECKS}, "fewer checks"),
     ],
 )
-def test_what_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
+def test_data_that_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call(methods.CATALOG_REGISTER, registration(**fields))
 
@@ -139,7 +139,7 @@ def test_a_transaction_does_not_return_a_large_value_many_times() -> None:
 @pytest.mark.parametrize("op", [txn.TxnOp(), txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))])
 def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> None:
     server = ServerInMemory()
-    before, reader = server.index, may('key "k" { policy = "read" }')
+    before, reader = server.index, authorizer_for('key "k" { policy = "read" }')
     assert server.call(methods.TXN_APPLY, txn.TxnRequest(ops=[op]), reader).errors
     assert server.index == before
 

@@ -60,7 +60,7 @@ async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
         assert leader.is_leader
         assert 0 < silence_s < 4.0
         assert "no acks received" not in caplog.text, "a probe was not answered in time"
-        await asyncio.sleep(0.1)  # what gossip has told meanwhile
+        await asyncio.sleep(0.1)  # what gossip has reported meanwhile
         for server, counted in zip(servers, metrics, strict=True):
             statuses = {member.status for member in server.lan.members()}
             assert statuses == {MemberStatus.ALIVE}

@@ -12,7 +12,7 @@ from proconsul.server.bootstrap import Bootstrapper
 from tests.support.server_support import identity
 
 
-async def test_servers_that_join_together_are_looked_at_once_and_too_many_begin_no_cluster() -> (
+async def test_servers_that_join_together_are_examined_only_once_and_too_many_begin_no_cluster() -> (
     None
 ):
     looks: list[None] = []

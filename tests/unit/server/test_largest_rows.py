@@ -16,7 +16,7 @@ from proconsul.rpc import methods
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
 from proconsul.util.steps import Steps, run_to_completion
-from tests.support.endpoint_support import ServerInMemory, filled, may, registration
+from tests.support.endpoint_support import ServerInMemory, authorizer_for, filled, registration
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:
@@ -43,10 +43,10 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
     server, tags = ServerInMemory(), [f"{'x' * 60_000}{number}" for number in range(12)]
     for number, tag in enumerate(tags):
         _register(server.store, service=_web(number, tags=[tag]))
-    answer = server.call(
+    response = server.call(
         methods.CATALOG_LIST_SERVICES, DCSpecificRequest(filter="ServiceName == web")
     )
-    assert answer.services == {"web": sorted(tags)}
+    assert response.services == {"web": sorted(tags)}
 
 
 def test_instances_with_many_tags_are_found_by_tag_without_an_index_of_each() -> None:
@@ -63,13 +63,13 @@ def test_a_transaction_does_not_list_the_rules_below_its_trees(
 ) -> None:
     monkeypatch.delattr(Names, "scopes")
     tree = TxnOp(kv=TxnKVOp(verb=KV_GET_TREE, dir_ent=DirEntry(key="a")))
-    authorizer = may('key_prefix "a/" { policy = "read" }')
+    authorizer = authorizer_for('key_prefix "a/" { policy = "read" }')
     assert not filled().call(methods.TXN_READ, TxnReadRequest(ops=[tree]), authorizer).errors
 
 
 @pytest.mark.parametrize("prefix", ["", "a", "a/", "a/b", "a/c", "a/b/c", "a/b/cd", "b", "z"])
 def test_a_token_may_read_any_key_below_a_prefix_if_it_has_scopes_there(prefix: str) -> None:
-    authorizer = may("""
+    authorizer = authorizer_for("""
         key_prefix "a/" { policy = "read" }
         key_prefix "a/b" { policy = "deny" }
         key "a/b/c" { policy = "read" }

@@ -84,14 +84,17 @@ async def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_
 
 @pytest.mark.parametrize("kind", [ReplicatedPolicies, ReplicatedTokens])
 async def test_a_secondary_requests_many_changed_rows_in_parts(kind: Any) -> None:
-    answers = {
+    responses = {
         methods.ACL_POLICY_BATCH_READ: r.ACLPolicyBatchResponse(policies=[t.ACLPolicy()]),
         methods.ACL_TOKEN_BATCH_READ: r.ACLTokenBatchResponse(tokens=[t.ACLToken()]),
     }
-    server: Any = Secondary(answers=answers)
+    server: Any = Secondary(responses=responses)
     ids = list(map(str, range(10_000)))
     assert len(await kind(server).whole(ids, (), "token")) == 3
-    parts = [getattr(asked, "policy_ids", None) or asked.accessor_ids for _, asked in server.asked]
+    parts = [
+        getattr(request, "policy_ids", None) or request.accessor_ids
+        for _, request in server.requests
+    ]
     assert [each for part in parts for each in part] == ids
 
 

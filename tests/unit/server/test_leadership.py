@@ -71,7 +71,7 @@ async def _writing(server: Server, stop: asyncio.Event) -> float:
 
 
 @pytest.mark.parametrize("how", ["leave", "aclose"])
-async def test_a_leader_that_ends_hands_over_first(tmp_path: Path, how: str) -> None:
+async def test_a_leader_that_stops_hands_over_first(tmp_path: Path, how: str) -> None:
     async with _three_servers(tmp_path) as (leader, others):
         stop = asyncio.Event()
         writer = asyncio.create_task(_writing(others[0], stop))
@@ -114,7 +114,7 @@ async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> 
         await until(lambda: any(server.is_leader for server in others))
 
 
-async def test_who_cannot_establish_leadership_gives_it_to_others(
+async def test_a_server_that_cannot_establish_leadership_gives_it_to_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_module, "RETRY_S", 0.01)

@@ -1,4 +1,4 @@
-"""Connections that have ended are freed at once.
+"""Connections that have ended are freed immediately.
 
 The collector does not look again at objects that survived a slow run (`telemetry.runtime_metrics`), so a
 cycle would keep them for a day, and anybody can open connections.
@@ -31,7 +31,7 @@ def _alive(name: str) -> int:
     return sum(type(value).__name__ == name for value in gc.get_objects())
 
 
-async def test_an_ended_http_connection_leaves_no_cycle() -> None:
+async def test_a_closed_http_connection_leaves_no_cycle() -> None:
     server, before = HttpServer(lambda _: Response(200, b"")), _alive("Incoming")
     reader, writer = await asyncio.open_connection(*await server.listen_tcp("127.0.0.1", 0))
     writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
@@ -42,7 +42,7 @@ async def test_an_ended_http_connection_leaves_no_cycle() -> None:
     assert _alive("Incoming") == before
 
 
-async def test_an_ended_yamux_stream_leaves_no_cycle() -> None:
+async def test_a_closed_yamux_stream_leaves_no_cycle() -> None:
     ours, theirs = memory_pair()
     sessions = YamuxSession(ours, client=True), YamuxSession(theirs, client=False)
     stream = await sessions[0].open_stream()

@@ -24,7 +24,7 @@ from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from tests.support.blocking import run_blocking
-from tests.support.endpoint_support import may, registration
+from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.http_in_memory import HttpInMemory
 
 OWNER = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "write" }'
@@ -41,7 +41,7 @@ def server() -> Any:
 
 
 def call(server: Any, rules: str, method: Method[Any, Any], request: Any) -> Any:
-    return run_blocking(server.table[method].handler(request, Call(may(rules), None)))
+    return run_blocking(server.table[method].handler(request, Call(authorizer_for(rules), None)))
 
 
 def write(server: Any, rules: str, entry: Any) -> None:

@@ -53,5 +53,5 @@ async def test_a_lower_index_counts_only_if_the_leader_confirms_it() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_a_server_that_does_not_block_is_asked_rarely() -> None:
+async def test_a_server_that_does_not_block_is_queried_rarely() -> None:
     assert len((await follow((0, "")))[1]) < 16

@@ -54,7 +54,7 @@ def _leader(servers: list[Server]) -> Server | None:
     return next((s for s in servers if s.is_leader and s.ready_for_consistent_reads), None)
 
 
-async def test_a_server_alone_leads_registers_itself_and_answers() -> None:
+async def test_a_server_alone_leads_registers_itself_and_responds() -> None:
     server = Server(server_config("s1", connect_enabled=True), Metrics())
     async with running(server):
         await until(lambda: statuses(server, "s1").get("serfHealth") == c.PASSING)
@@ -63,13 +63,13 @@ async def test_a_server_alone_leads_registers_itself_and_answers() -> None:
         assert services.services is not None
         assert services.services["consul"].port == server.config.addresses.rpc_bind[1]
         await server.call(methods.KVS_APPLY, _put("a"))
-        answer = await server.call(methods.KVS_GET, _get("a", require_consistent=True))
-        assert answer.entries[0].key == "a"
-        assert answer.known_leader
-        assert answer.last_contact_ns == 0
+        response = await server.call(methods.KVS_GET, _get("a", require_consistent=True))
+        assert response.entries[0].key == "a"
+        assert response.known_leader
+        assert response.last_contact_ns == 0
         now = server.try_call(methods.KVS_GET, _get("a"))
         assert now is not None
-        assert now.entries == answer.entries
+        assert now.entries == response.entries
         assert server.try_call(methods.KVS_GET, _get("a", min_query_index=1)) is None
         assert server.store.connect.active_root().value is not None
         assert await server.call(methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()) == [
@@ -176,14 +176,14 @@ async def test_clients_come_fail_and_leave() -> None:
         for name in ("c1", "c2"):
             await until(lambda n=name: statuses(server, n).get("serfHealth") == c.PASSING)
         await stays.call(methods.KVS_APPLY, _put("a"))
-        answer = await stays.call(methods.KVS_GET, _get("a"))
-        assert answer.entries[0].key == "a"
+        response = await stays.call(methods.KVS_GET, _get("a"))
+        assert response.entries[0].key == "a"
         waiting = asyncio.ensure_future(
-            stays.call(methods.KVS_GET, _get("a", min_query_index=answer.index))
+            stays.call(methods.KVS_GET, _get("a", min_query_index=response.index))
         )
         await asyncio.sleep(0.05)
         await stays.call(methods.KVS_APPLY, _put("a", b"2"))
-        assert (await waiting).index > answer.index
+        assert (await waiting).index > response.index
         assert stays.stats()["consul"]["known_servers"] == "1"
 
         await fails.lan.shutdown()
@@ -251,8 +251,8 @@ async def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path)
         assert leader is not None
         follower = next(s for s in servers if s is not leader)
         await follower.call(methods.KVS_APPLY, _put("a"))
-        answer = await follower.call(methods.KVS_GET, _get("a"))
-        assert answer.entries is not None
+        response = await follower.call(methods.KVS_GET, _get("a"))
+        assert response.entries is not None
         # None where the response would have to wait, which is so now and then on a busy machine
         reading = partial(follower.try_call, methods.KVS_GET, _get("a", allow_stale=True))
         await until(lambda: reading() is not None)
@@ -374,16 +374,18 @@ async def test_members_are_not_looked_through_for_each_of_them(
             for status in (MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT)
             for number in range(50)
         ]
-        asked = iterations = 0
+        request_count = iterations = 0
 
         def members() -> list[Member]:
-            nonlocal asked
-            asked += 1
+            nonlocal request_count
+            request_count += 1
             return others
 
         monkeypatch.setattr(server.lan, "members", members)
         await server.leadership.leader_routines.members._compare_all(reap=False)
-        assert asked < 25  # the server's other routines ask, too; each status has 50 members
+        assert (
+            request_count < 25
+        )  # the server's other routines ask, too; each status has 50 members
 
         async def others_are_served() -> None:
             nonlocal iterations

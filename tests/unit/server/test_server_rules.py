@@ -54,7 +54,7 @@ def _metas(*members: Member) -> list[Any]:
     return metas
 
 
-def test_bootstrap_waits_for_all_who_agree() -> None:
+def test_bootstrap_waits_for_all_servers_that_agree() -> None:
     three = [_server(f"s{i}") for i in (1, 2, 3)]
     assert may_bootstrap(_metas(*three), 3, "dc1")
     assert not may_bootstrap(_metas(*three[:2]), 3, "dc1")
@@ -103,10 +103,12 @@ def test_acls_are_on_or_off_and_never_in_legacy_mode(enabled: bool, mode: str) -
         ({"role": "other", "dc": "dc2", "id": ""}, None),
     ],
 )
-def test_who_may_merge_into_the_lan(changes: dict[str, str], reason: str | None) -> None:
+def test_only_compatible_members_merge_into_the_lan(
+    changes: dict[str, str], reason: str | None
+) -> None:
     check = lan_merge(CONFIG.identity)
-    answer = check([_server("s1"), _server("s2", **changes)])
-    assert answer is None if reason is None else answer is not None and reason in answer
+    response = check([_server("s1"), _server("s2", **changes)])
+    assert response is None if reason is None else response is not None and reason in response
 
 
 def test_an_earlier_name_of_this_machine_does_not_keep_it_from_joining() -> None:

@@ -1,4 +1,4 @@
-"""A server that starts again answers from its whole state, or not yet: watchers take less for deletions."""
+"""A server that starts again responds from its whole state, or not yet: watchers take less for deletions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KEYS = 300
 
 
 async def _listed(server: Server, *, stale: bool) -> tuple[int, int] | None:
-    """(how many keys, the index), or None if there is no answer yet."""
+    """(how many keys, the index), or None if there is no response yet."""
     try:
         found = await server.call(
             methods.KVS_LIST, kv.KeyRequest(datacenter="dc1", allow_stale=stale)
@@ -54,15 +54,15 @@ async def _fill(server: Server) -> None:
         )
 
 
-async def _first_answers(server: Server) -> list[tuple[int, int]]:
+async def _first_responses(server: Server) -> list[tuple[int, int]]:
     """What is answered from the first moment on, to those who want the leader and to others."""
     found: list[tuple[int, int]] = []
     async with asyncio.timeout(20):
         while len(found) < 6:
-            answers = await asyncio.gather(
+            responses = await asyncio.gather(
                 *(_listed(server, stale=stale) for stale in (False, True))
             )
-            found += [answer for answer in answers if answer is not None]
+            found += [response for response in responses if response is not None]
             await asyncio.sleep(0)
     return found
 
@@ -78,15 +78,15 @@ async def test_a_server_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     _applied_slowly(monkeypatch)
     again = Server(config, Metrics())
     async with running(again):
-        for keys, index in await _first_answers(again):
+        for keys, index in await _first_responses(again):
             assert keys == KEYS
             assert index >= before[1]
 
 
 async def test_a_follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    patient = Config(1.0, 1.0, 1.0)  # a busy machine must not cost leadership
-    leader = Server(server_config("s1", bootstrap=True, raft=patient), Metrics())
-    config = server_config("s2", tmp_path, raft=patient)
+    long_timeouts = Config(1.0, 1.0, 1.0)  # a busy machine must not cost leadership
+    leader = Server(server_config("s1", bootstrap=True, raft=long_timeouts), Metrics())
+    config = server_config("s2", tmp_path, raft=long_timeouts)
     follower = Server(config, Metrics())
     async with running(leader):
         await until(lambda: leader.ready_for_consistent_reads)
@@ -99,4 +99,4 @@ async def test_a_follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         again = Server(config, Metrics())
         async with running(again):
             await again.lan.join([f"{host}:{port}"])
-            assert {keys for keys, _ in await _first_answers(again)} == {KEYS}
+            assert {keys for keys, _ in await _first_responses(again)} == {KEYS}

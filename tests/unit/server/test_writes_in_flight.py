@@ -95,7 +95,7 @@ async def test_writes_to_other_rows_that_nobody_waited_for_hold_up_nobody() -> N
     await asyncio.wait_for(writes.settled(ROW), 5)
 
 
-async def test_of_very_many_writes_that_nobody_waited_for_no_rows_are_remembered() -> None:
+async def test_of_very_many_writes_that_nobody_waited_for_no_rows_are_retained() -> None:
     log = Log()
     writes = WritesInFlight(log.barrier)
     await writes.settled(ROW)
@@ -140,7 +140,9 @@ CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
         (_of(service=SERVICE), txn.TxnRequest(ops=[GET]), True),
     ],
 )
-def test_who_waits_for_whom(in_flight: Any, authorizing: Any, waits: bool) -> None:
+def test_a_write_waits_for_the_writes_that_it_depends_on(
+    in_flight: Any, authorizing: Any, waits: bool
+) -> None:
     fsm = Fsm()
     fsm.apply(10, encode_command(MessageType.REGISTER, OLD))
     types = {

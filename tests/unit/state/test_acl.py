@@ -44,7 +44,7 @@ def test_tokens_are_linked_andrefused() -> None:
     assert set(world.rows(TOKENS)) == {"s"}
 
 
-def test_tokens_are_set_only_when_unchanged_if_so_asked() -> None:
+def test_tokens_are_set_only_when_unchanged_if_that_is_requested() -> None:
     world = World()
     token = {"SecretID": "s", "AccessorID": "a", "Description": "one"}
     world.apply(MessageType.ACL_TOKEN_SET, Tokens=[token])

@@ -132,10 +132,10 @@ def test_names_and_accessors_follow_their_rows_also_through_a_snapshot() -> None
     assert world.acl.by_name(POLICIES, "uno").value == world.acl.by_id(POLICIES, R1).value
 
 
-def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
+def test_expired_tokens_come_in_the_order_of_their_expiry() -> None:
     world = World()
-    for accessor, secret, moment in ((A1, "a", 30), (A2, "b", 20), (A3, "c", 99)):
-        raw = raw_bytes(encode_time(moment * 1_000_000_000))
+    for accessor, secret, expiry in ((A1, "a", 30), (A2, "b", 20), (A3, "c", 99)):
+        raw = raw_bytes(encode_time(expiry * 1_000_000_000))
         world.tokens(_token(accessor, secret, raw_expiration_time=raw))
 
     def expired(limit: int, *, local: bool = False) -> list[str]:
@@ -149,7 +149,7 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
     assert expired(9) == ["a"]
 
 
-def test_a_write_wakes_who_waits_for_its_table_or_links_to_it() -> None:
+def test_a_write_wakes_the_queries_that_wait_for_its_table_or_links_to_it() -> None:
     world, woken = World(), list[str]()
     run_to_completion(world.acl.all(POLICIES)).watch.add(lambda: woken.append("policies"))
     run_to_completion(world.acl.all(ROLES)).watch.add(lambda: woken.append("roles"))
@@ -176,7 +176,7 @@ def test_hashes_are_consuls() -> None:
     )
 
 
-def test_who_waits_for_one_row_wakes_at_any_of_its_kind() -> None:
+def test_a_watch_of_one_row_wakes_at_any_of_its_kind() -> None:
     world = World()
     world.policies(ACLPolicy(id=P1, name="one"))
     world.tokens(_token(A1, "s"))

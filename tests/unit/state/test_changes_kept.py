@@ -1,4 +1,4 @@
-"""The registry of watches remembers recent changes, so that answers stay valid across other commits."""
+"""The registry of watches remembers recent changes, so that responses stay valid across other commits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def registry(request: pytest.FixtureRequest) -> WatchRegistry:
     return registry
 
 
-def test_changes_of_keys_do_not_outdate_answers_about_services(registry: WatchRegistry) -> None:
+def test_changes_of_keys_do_not_outdate_responses_about_services(registry: WatchRegistry) -> None:
     assert not registry.has_changed((WEB,), 0)
     assert registry.has_changed((DB,), 0)
 

@@ -94,7 +94,7 @@ def test_deep_and_wide_splitters_are_followed_once() -> None:
     assert "circular" in refused(world.entry("service-splitter", "s1500", Splits=loop))
 
 
-def test_what_later_versions_wrote_stays_in_snapshots() -> None:
+def test_data_that_later_versions_wrote_stays_in_snapshots() -> None:
     world = World()
     assert world.entry("service-defaults", "web", Protocol="http", Later=[1]) is True
     assert world.entry("proxy-defaults", "global", Config=None, Later={"a": 1}) is True

@@ -94,9 +94,9 @@ def test_a_query_that_begins_before_a_command_ends_with_the_rows_from_before(
     query = world.fsm.store.catalog.service_dump("")
     next(query)
     world.apply(MessageType.DEREGISTER, Node="large")
-    answer, woken = run_to_completion(query), list[bool]()
-    answer.watch.add(lambda: woken.append(True))
-    assert (len(answer.value), woken) == (ROWS, [True])
+    response, woken = run_to_completion(query), list[bool]()
+    response.watch.add(lambda: woken.append(True))
+    assert (len(response.value), woken) == (ROWS, [True])
 
 
 def test_all_locks_are_delayed_before_a_watcher_is_woken(world: World) -> None:

@@ -69,7 +69,7 @@ def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_on
 
 
 def test_a_config_entry_is_soon_evaluated_where_thousands_of_services_are_behind_it() -> None:
-    """Every server applies it at once. Each service took 25 microseconds."""
+    """Every server applies it synchronously. Each service took 25 microseconds."""
     fsm, index = Fsm(), 0
 
     def write(entry: dict[str, Any]) -> float:
@@ -109,7 +109,7 @@ def test_a_config_entry_is_soon_evaluated_where_a_long_row_of_redirects_is_behin
 
 
 def test_a_command_with_text_that_is_not_utf8_is_soon_applied() -> None:
-    """Every server applies it at once. Go's servers accept such text, and it took five times as long."""
+    """Every server applies it synchronously. Go's servers accept it, and it took five times as long."""
     fsm = Fsm()
     routes = [
         {"Match": {"HTTP": {"PathExact": f"/{number}"}}, "Destination": {"Service": "main"}}

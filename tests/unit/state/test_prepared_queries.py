@@ -83,8 +83,8 @@ def test_changes_are_seen() -> None:
         queries.fsm.apply(5, encode_command(MessageType.PREPARED_QUERY, request))
         upper = replace(upper, id=upper.id.lower())
     assert len(queries.store.queries.all().value) == 3
-    for one in (2, 1):
-        queries.put(one, "delete")
+    for item in (2, 1):
+        queries.put(item, "delete")
     request = PreparedQueryRequest(op="delete", query=replace(upper, id=upper.id.upper()))
     queries.fsm.apply(6, encode_command(MessageType.PREPARED_QUERY, request))
     assert woken
@@ -108,7 +108,7 @@ def test_changes_are_seen() -> None:
         ),
     ],
 )
-def test_what_the_log_refuses(fields: dict[str, Any], problem: str) -> None:
+def test_the_state_machine_refuses_invalid_queries(fields: dict[str, Any], problem: str) -> None:
     queries = Queries()
     queries.put(1, name="web")
     queries.put(2, name="", template=TEMPLATE)
@@ -118,7 +118,7 @@ def test_what_the_log_refuses(fields: dict[str, Any], problem: str) -> None:
     assert len(queries.store.queries.all().value) == 2
 
 
-def test_what_only_consul_can_render_is_stored_and_fails_when_it_is_used() -> None:
+def test_a_template_that_only_consul_can_render_is_stored_and_fails_when_it_is_used() -> None:
     queries = Queries()
     service = ServiceQuery(service="${1 + 2}")
     assert queries.put(1, name="x", template=TEMPLATE, service=service) is None

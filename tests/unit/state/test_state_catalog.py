@@ -57,7 +57,7 @@ def _service(name: str, **fields: Any) -> NodeService:
     return NodeService(id=name, service=name, **fields)
 
 
-def test_empty_answers_have_index_1(world: World) -> None:
+def test_empty_responses_have_index_1(world: World) -> None:
     assert world.catalog.nodes()[:2] == (1, [])
     assert run_to_completion(world.catalog.services())[:2] == (1, {})
     assert run_to_completion(world.catalog.check_service_nodes("web"))[:2] == (1, [])
@@ -145,7 +145,7 @@ def test_tags_that_are_sorted_in_batches_are_in_order_and_distinct(
     assert run_to_completion(world.catalog.services()).value == {"web": sorted(tags)}
 
 
-def test_a_tag_that_is_asked_for_thousands_of_times_is_looked_for_once(world: World) -> None:
+def test_a_tag_that_is_requested_thousands_of_times_is_looked_for_once(world: World) -> None:
     for number in range(500):
         world.register(f"n{number}", _service("web", tags=["v1"]))
 

@@ -116,7 +116,7 @@ def test_autopilot() -> None:
     assert (row.max_trailing_logs, row.create_index) == (250, 4)
 
 
-def test_what_later_versions_add_to_a_row_is_in_our_snapshots() -> None:
+def test_data_that_later_versions_add_to_a_row_is_in_our_snapshots() -> None:
     fsm = Fsm()
     policy = {"ID": "p1", "Name": "ops", "Rules": "x", "Hash": b"\xff\x00", "Later": [1, {"a": 2}]}
     body = gopack.pack({"Policies": [policy]})
@@ -157,7 +157,7 @@ def test_a_new_term_forgets_unfinished_chunks() -> None:
         fsm.apply(7, b"x", b"\x08", 2)
 
 
-def test_a_snapshot_is_of_one_moment() -> None:
+def test_a_snapshot_shows_one_point_in_time() -> None:
     fsm = Fsm()
     fsm.apply(2, _set("a"))
     chunks = fsm.snapshot()

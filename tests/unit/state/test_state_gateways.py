@@ -71,11 +71,11 @@ def test_wildcards_lead_to_what_is_there_and_to_what_comes() -> None:
         "old:0": (0, False, written, written),
         "web:0": (0, True, written, written),
     }
-    answer = w.fsm.store.gateways.services_of("exit")
+    response = w.fsm.store.gateways.services_of("exit")
     w.register("new")
     assert w.behind("exit")["new:0"] == (0, True, w.index, w.index)
     fired: list[int] = []
-    answer.watch.add(lambda: fired.append(1))
+    response.watch.add(lambda: fired.append(1))
     assert fired == [1], "whoever waited is woken"
     w.deregister("new")
     assert w.names("exit") == ["old:0", "web:0"]
@@ -141,7 +141,7 @@ def test_an_equal_entry_changes_nothing_and_another_one_everything() -> None:
     assert w.fsm.store.gateways.services_of("exit").index > index
 
 
-def test_gateways_answer_for_their_services() -> None:
+def test_gateways_are_found_for_their_services() -> None:
     w = World()
     w.entry(HTTP)
     w.entry(EDGE | {"Listeners": [{"Port": 8, "Protocol": "http", "Services": [{"Name": "web"}]}]})
@@ -162,7 +162,7 @@ def test_gateways_answer_for_their_services() -> None:
     assert run_to_completion(store.catalog.check_service_nodes("old")).value == []
 
 
-def test_it_is_derived_anew_from_a_snapshot() -> None:
+def test_the_gateway_table_is_derived_anew_from_a_snapshot() -> None:
     w = World()
     w.register("web")
     w.entry(EXIT)

@@ -146,7 +146,9 @@ def test_the_lock_index_wraps_as_in_go(world: World) -> None:
 
 
 @pytest.mark.parametrize(("behavior", "left"), [("release", ["k"]), ("delete", [])])
-def test_a_critical_check_ends_the_session(world: World, behavior: str, left: list[str]) -> None:
+def test_a_critical_check_invalidates_the_session(
+    world: World, behavior: str, left: list[str]
+) -> None:
     _session(world, behavior)
     world.kv("lock", "k", session="s")
     check = HealthCheck(node="n", check_id="c", status=CRITICAL)
@@ -177,14 +179,18 @@ def test_a_failed_transaction_leaves_no_trace(world: World) -> None:
     assert not woken
 
 
-def test_a_transaction_answers_without_values(world: World) -> None:
+def test_a_transaction_responds_without_values(world: World) -> None:
     ops = [
         TxnOp(kv=TxnKVOp("set", DirEntry.of("b", b"2"))),
         TxnOp(kv=TxnKVOp("get", DirEntry.of("b"))),
     ]
     response = world.apply(MessageType.TXN, TxnRequest(ops=ops))
     assert isinstance(response, TxnOutcome)
-    assert [one.kv.value for one in response.results if isinstance(one, TxnResult) and one.kv] == [
+    assert [
+        result.kv.value
+        for result in response.results
+        if isinstance(result, TxnResult) and result.kv
+    ] == [
         b"",
         b"2",
     ]
@@ -214,7 +220,7 @@ def test_a_tree_in_a_transaction_is_what_the_operation_saw(world: World) -> None
         ([f"other/{number}" for number in range(9000)], True),  # nobody remembers so many
     ],
 )
-def test_a_commit_while_an_answer_is_made_wakes_whom_it_may_concern(
+def test_a_commit_while_a_response_is_made_wakes_the_affected_queries(
     world: World, written: list[str], wakes: bool
 ) -> None:
     world.kv("set", "k/1")
@@ -244,7 +250,7 @@ def test_a_commit_while_an_answer_is_made_wakes_whom_it_may_concern(
     ],
 )
 @pytest.mark.parametrize("touched_max", [0, kv.TOUCHED_MAX])
-def test_a_deleted_tree_wakes_those_who_wait_for_one_of_its_keys(
+def test_a_deleted_tree_wakes_the_queries_that_wait_for_one_of_its_keys(
     world: World,
     monkeypatch: pytest.MonkeyPatch,
     touched_max: int,

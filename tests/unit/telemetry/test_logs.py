@@ -74,14 +74,14 @@ def test_exceptions_are_shown(as_json: bool) -> None:
     assert "not ours" not in out.getvalue()
 
 
-def test_an_error_without_a_text_is_told_by_its_kind() -> None:
+def test_an_error_without_a_text_is_reported_by_its_kind() -> None:
     out = io.StringIO()
     logs.setup("info", as_json=False, stream=out)
     log = logging.getLogger("proconsul.dns")
     for error in (TimeoutError(), EOFError(), OSError("no route")):
         log.error("recursor=%s error=%s", "192.0.2.1", error)
-    told = [line.partition("error=")[2] for line in out.getvalue().splitlines()]
-    assert told == ["timeout", "EOFError", "no route"]
+    reported = [line.partition("error=")[2] for line in out.getvalue().splitlines()]
+    assert reported == ["timeout", "EOFError", "no route"]
 
 
 def _files(directory: Path) -> list[str]:

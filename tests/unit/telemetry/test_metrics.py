@@ -80,7 +80,7 @@ def test_values_are_added_up_in_batches_without_a_loss() -> None:
     assert shown["Stddev"] == pytest.approx(statistics.stdev(range(1, count + 1)))
 
 
-def test_declared_series_exist_before_their_first_value_and_old_quantiles_end() -> None:
+def test_declared_series_exist_before_their_first_value_and_old_quantiles_expire() -> None:
     """Consul #9198."""
     now = [1000.0]
     registry = Metrics(lambda: now[0])

@@ -1,4 +1,4 @@
-"""Time in which nothing happens passes at once, and only that."""
+"""Time in which nothing happens passes immediately, and only that."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from proconsul.util.throttle import (
 )
 
 
-def test_lines_beyond_the_bound_are_counted_and_told_later() -> None:
+def test_lines_beyond_the_bound_are_counted_and_reported_later() -> None:
     throttle = Throttle()
     assert [throttle.take(5.0) for _ in range(LINES + 3)] == [0] * LINES + [None] * 3
     assert throttle.take(5.0 + PERIOD_S / 2) is None
@@ -20,7 +20,7 @@ def test_lines_beyond_the_bound_are_counted_and_told_later() -> None:
     assert throttle.take(5.0 + PERIOD_S) == 0
 
 
-def test_the_same_is_said_once_in_a_while() -> None:
+def test_the_same_is_logged_once_in_a_while() -> None:
     deduplicator = LogDeduplicator()
     assert [deduplicator.should_log("a", at) for at in (0.0, 1.0, REPEAT_AFTER_S - 1)] == [
         True,

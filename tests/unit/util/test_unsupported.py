@@ -10,7 +10,7 @@ from proconsul.config.decode import decode
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import SERVICE
 from proconsul.domain.mesh.config_entries.forms import from_map
-from tests.support.http_asking import get, make, put
+from tests.support.http_requests import get, make, put
 
 DEFAULT = {"Namespace": "default", "partition": "default"}
 

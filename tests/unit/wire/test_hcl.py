@@ -16,7 +16,7 @@ def _plain(node: HclNode) -> Any:
         return [
             ("/".join(key.value for key in item.keys), _plain(item.value)) for item in node.items
         ]
-    return [_plain(one) for one in node.values]
+    return [_plain(item) for item in node.values]
 
 
 @pytest.mark.parametrize(

@@ -203,7 +203,7 @@ def test_a_large_view_is_read_in_chunks_while_others_are_served() -> None:
     assert calls >= len(data) // 8192
 
 
-def test_what_expands_to_much_more_than_any_view_is_refused() -> None:
+def test_a_message_that_expands_to_much_more_than_any_view_is_refused() -> None:
     bomb = wrap_stream(encode_push_pull(False, [], bytes(8 << 20)), compress=True)
     assert len(bomb) < 32 << 10
     with pytest.raises(WireError, match="lzw: more than"):

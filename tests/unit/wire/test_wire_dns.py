@@ -22,7 +22,7 @@ def test_names_as_text() -> None:
 
 
 @pytest.mark.parametrize("text", ["a..b", ".a", "x" * 64, ".".join(["x" * 60] * 5)])
-def test_what_is_no_name(text: str) -> None:
+def test_invalid_names_are_refused(text: str) -> None:
     with pytest.raises(WireError, match="not a domain name"):
         dns.name_of(text)
 
@@ -101,7 +101,7 @@ def test_a_chain_of_pointers_ends() -> None:
         dns.decode(bytes.fromhex("000101000001000000000000") + labels)
 
 
-def test_what_is_too_large_is_not_sent() -> None:
+def test_a_message_that_is_too_large_is_not_sent() -> None:
     records = [dns.Record(None, dns.A, 0, (b"\1\2\3\4",))] * 5000
     with pytest.raises(WireError, match="DNS message of"):
         dns.encode(1, 0, dns.Question(WEB, dns.A), (records, (), ()))

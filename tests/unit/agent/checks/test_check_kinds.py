@@ -85,18 +85,18 @@ async def test_programs_that_do_not_exist_are_named() -> None:
 class Engine:
     """Docker's engine, as far as checks need it, on a Unix socket."""
 
-    def __init__(self, answers: dict[str, tuple[int, Any]]) -> None:
-        self.answers = answers
-        self.asked: list[tuple[str, Any]] = []
+    def __init__(self, responses: dict[str, tuple[int, Any]]) -> None:
+        self.responses = responses
+        self.requests: list[tuple[str, Any]] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         size = int(head.lower().partition("content-length: ")[2].partition("\r")[0] or 0)
         body = await reader.readexactly(size)
         line = head.partition(" HTTP")[0]
-        self.asked.append((line, json.loads(body) if body else None))
-        status, answer = self.answers[line]
-        data = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+        self.requests.append((line, json.loads(body) if body else None))
+        status, response = self.responses[line]
+        data = response if isinstance(response, bytes) else json.dumps(response).encode()
         writer.write(f"HTTP/1.1 {status} X\r\nContent-Length: {len(data)}\r\n\r\n".encode() + data)
         await writer.drain()
         writer.close()
@@ -106,8 +106,8 @@ CREATE, START, INSPECT = "POST /containers/a%2Fb/exec", "POST /exec/e1/start", "
 GOOD = {CREATE: (201, {"Id": "e1"}), START: (200, b"hello"), INSPECT: (200, {"ExitCode": 1})}
 
 
-async def in_container(answers: dict[str, tuple[int, Any]]) -> tuple[Any, Engine]:
-    engine = Engine(answers)
+async def in_container(responses: dict[str, tuple[int, Any]]) -> tuple[Any, Engine]:
+    engine = Engine(responses)
     socket = f"/tmp/proconsul-docker-{os.getpid()}.sock"  # a path that is short enough
 
     async def run() -> Any:
@@ -123,12 +123,12 @@ async def in_container(answers: dict[str, tuple[int, Any]]) -> tuple[Any, Engine
 async def test_commands_run_in_containers() -> None:
     result, engine = await in_container(GOOD)
     assert result == (1, "Captured 3 of 5 bytes\n...\nllo")
-    assert engine.asked[0][1]["Cmd"] == ["true", "x"]
-    assert engine.asked[1:] == [(START, {"Detach": False, "Tty": True}), (INSPECT, None)]
+    assert engine.requests[0][1]["Cmd"] == ["true", "x"]
+    assert engine.requests[1:] == [(START, {"Detach": False, "Tty": True}), (INSPECT, None)]
 
 
 @pytest.mark.parametrize(
-    ("at", "answer", "text"),
+    ("at", "response", "text"),
     [
         (CREATE, (404, b""), "create exec failed for unknown container a/b"),
         (CREATE, (409, b""), "create exec failed since container a/b is paused or stopped"),
@@ -139,9 +139,9 @@ async def test_commands_run_in_containers() -> None:
         (INSPECT, (200, {"ExitCode": "x"}), "inspect exec response for container a/b cannot"),
     ],
 )
-async def test_failures_of_the_engine(at: str, answer: tuple[int, Any], text: str) -> None:
+async def test_failures_of_the_engine(at: str, response: tuple[int, Any], text: str) -> None:
     with pytest.raises(ProbeError, match=text):
-        await in_container({**GOOD, at: answer})
+        await in_container({**GOOD, at: response})
 
 
 async def test_hosts_of_the_engine() -> None:
@@ -215,21 +215,21 @@ class Catalog:
     """Another node's checks and services."""
 
     def __init__(self) -> None:
-        self.answers: list[Any] = []
+        self.responses: list[Any] = []
         self.services: dict[str, c.NodeService] = {}
-        self.asked: list[Any] = []
+        self.requests: list[Any] = []
 
     async def __call__(self, method: Method, request: Any) -> Any:
-        self.asked.append(request)
+        self.requests.append(request)
         if method == methods.CATALOG_NODE_SERVICES:
             found = c.NodeServices(c.Node(node="n"), self.services)
             return c.IndexedNodeServices(node_services=found)
-        if not self.answers:
+        if not self.responses:
             await asyncio.sleep(60)
-        answer = self.answers.pop(0)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        response = self.responses.pop(0)
+        if isinstance(response, Exception):
+            raise response
+        return response
 
 
 @asynccontextmanager
@@ -280,9 +280,9 @@ async def test_an_alias_of_its_own_node_recovers() -> None:
         await shown("All checks passing.")
 
 
-async def test_aliases_of_other_nodes_ask_the_catalog() -> None:
+async def test_aliases_of_other_nodes_query_the_catalog() -> None:
     catalog = Catalog()
-    catalog.answers = [
+    catalog.responses = [
         c.IndexedHealthChecks(index=7, health_checks=[check(c.WARNING, "web")]),
         c.IndexedHealthChecks(index=9, health_checks=[]),
     ]
@@ -290,17 +290,17 @@ async def test_aliases_of_other_nodes_ask_the_catalog() -> None:
         check_spec("a", alias_node="n", alias_service="web", token="own"), catalog
     ) as (_, shown):
         await shown("Service web could not be found on node n")
-        assert [a.min_query_index for a in catalog.asked] == [0, 7, 0, 9]
-        assert {a.token for a in catalog.asked} == {"own"}
+        assert [a.min_query_index for a in catalog.requests] == [0, 7, 0, 9]
+        assert {a.token for a in catalog.requests} == {"own"}
 
 
-async def test_aliases_say_why_nobody_could_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_aliases_say_why_nobody_could_be_queried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asyncio, "sleep", _no_sleep(asyncio.sleep))
     catalog = Catalog()
-    catalog.answers = [NoServersError(), NoServersError()]
+    catalog.responses = [NoServersError(), NoServersError()]
     async with following(check_spec("a", alias_node="n"), catalog) as (_, shown):
         await shown("Failure checking aliased node or service: No known Consul servers")
-        assert {a.token for a in catalog.asked} == {"user"}
+        assert {a.token for a in catalog.requests} == {"user"}
 
 
 def _no_sleep(sleep: Callable[[float], Awaitable[None]]) -> Callable[[float], Awaitable[None]]:

@@ -16,7 +16,7 @@ from proconsul.testing.certs import CertificateFiles, TestAuthority
 from tests.support.services_support import check_spec
 
 
-async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _response(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     await reader.readuntil(b"\r\n\r\n")
     writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi")
     await writer.drain()
@@ -31,7 +31,7 @@ async def probe(
     context.load_cert_chain(site.certificate, site.key)
     context.load_verify_locations(site.ca)
     context.verify_mode = ssl.CERT_REQUIRED if tls else ssl.CERT_NONE
-    async with await asyncio.start_server(_answer, "127.0.0.1", 0, ssl=context) as server:
+    async with await asyncio.start_server(_response, "127.0.0.1", 0, ssl=context) as server:
         port = server.sockets[0].getsockname()[1]
         url = f"https://127.0.0.1:{port}/"
         spec = check_spec("c", http=url, interval_s=1, tls_skip_verify=skip, timeout_s=5)

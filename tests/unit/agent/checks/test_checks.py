@@ -80,7 +80,7 @@ async def test_ttl_expires_with_the_last_output_and_revives() -> None:
 
 
 async def test_thresholds_count_as_in_the_reference(monkeypatch: pytest.MonkeyPatch) -> None:
-    # The first result counts at once; then 2 failures make critical, 3 successes passing.
+    # The first result counts immediately; then 2 failures make critical, 3 successes passing.
     outcomes = [True, False, True, False, False, True, True, True]
     _scripted(monkeypatch, [*outcomes])
     test = _Runner()
@@ -100,7 +100,7 @@ async def test_thresholds_count_as_in_the_reference(monkeypatch: pytest.MonkeyPa
     assert shown == [PASSING] * 4 + [CRITICAL] * 3 + [PASSING]
 
 
-async def test_a_probe_that_breaks_does_not_end_its_check(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_probe_that_breaks_does_not_stop_its_check(monkeypatch: pytest.MonkeyPatch) -> None:
     _scripted(monkeypatch, [RuntimeError("bug"), OverflowError("port"), True])
     test = _Runner()
     test.runner.start(_tcp())
@@ -162,10 +162,10 @@ async def test_malformed_targets_are_critical_with_a_reason() -> None:
 async def test_http_status_makes_the_health(
     status: int, health: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def answer(url: str, **_: object) -> ClientResponse:
+    async def respond(url: str, **_: object) -> ClientResponse:
         return ClientResponse(status, "Text", "", b"body\xff")
 
-    monkeypatch.setattr(check_probes, "http_probe", answer)
+    monkeypatch.setattr(check_probes, "http_probe", respond)
     test = _Runner()
     test.runner.start(check_spec("c", http="http://x/", interval_s=10))
     output = f"HTTP GET http://x/: {status} Text Output: body\ufffd"

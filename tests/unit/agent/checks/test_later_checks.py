@@ -91,8 +91,8 @@ async def test_a_tcp_check_by_tls_is_critical_where_no_tls_is_spoken() -> None:
     assert (plain[0], secure[0]) == (PASSING, CRITICAL)
 
 
-@pytest.mark.parametrize("answers", [True, False])
-async def test_udp_passes_when_something_listens(answers: bool) -> None:
+@pytest.mark.parametrize("responds", [True, False])
+async def test_udp_passes_when_something_listens(responds: bool) -> None:
     """Consul #14885."""
 
     class Echo(asyncio.DatagramProtocol):
@@ -100,14 +100,14 @@ async def test_udp_passes_when_something_listens(answers: bool) -> None:
             self.transport = transport
 
         def datagram_received(self, data: bytes, addr: object) -> None:
-            if answers:
+            if responds:
                 self.transport.sendto(b"!", addr)  # type: ignore[attr-defined]
 
     async def run() -> str:
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_datagram_endpoint(Echo, ("127.0.0.1", 0))
         port = transport.get_extra_info("sockname")[1]
-        spec = check_spec("c", udp=f"127.0.0.1:{port}", timeout_s=5 if answers else 0.05)
+        spec = check_spec("c", udp=f"127.0.0.1:{port}", timeout_s=5 if responds else 0.05)
         try:
             return (await Probes().probe(spec))[0]
         finally:

@@ -53,7 +53,7 @@ DEFAULTS = ServiceConfigResponse(
 )
 
 
-def test_what_is_registered_stays_and_what_is_empty_is_filled() -> None:
+def test_registered_values_stay_and_empty_ones_are_filled() -> None:
     proxy = merged(PROXY, DEFAULTS).proxy
     assert proxy.config == {
         "own": 1, "empty": "x", "deep": {"x": 1, "y": 3, "zero": 4}, "protocol": "grpc",
@@ -73,23 +73,23 @@ def test_without_defaults_nothing_changes() -> None:
 
 
 class Servers:
-    """Answers as the servers would, and lets the test change the response."""
+    """Responds as the servers would, and lets the test change the response."""
 
     def __init__(self) -> None:
-        self.answer = DEFAULTS
-        self.asked: list[ServiceConfigRequest] = []
+        self.response = DEFAULTS
+        self.requests: list[ServiceConfigRequest] = []
         self.error: Exception | None = None
         self.changed = asyncio.Event()
 
     async def __call__(self, method: Method, request: ServiceConfigRequest) -> Any:
         assert method == methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG
-        self.asked.append(request)
+        self.requests.append(request)
         if self.error is not None:
             raise self.error
-        while request.min_query_index >= self.answer.index:
+        while request.min_query_index >= self.response.index:
             self.changed.clear()
             await self.changed.wait()
-        return self.answer
+        return self.response
 
 
 @asynccontextmanager
@@ -101,7 +101,7 @@ async def central_config(
     servers, seen = Servers(), list[NodeService]()
     scope, files = TaskScope("test"), Persisted(data_dir)
     config = CentralConfig(
-        "dc1", servers, scope, tokens(agent="agent"), lambda one, _: seen.append(one),
+        "dc1", servers, scope, tokens(agent="agent"), lambda service, _: seen.append(service),
         files=files, enabled=enabled,
     )  # fmt: skip
     try:
@@ -115,22 +115,22 @@ async def test_a_proxy_is_registered_complete_and_follows_changes() -> None:
     async with central_config() as (servers, config, seen):
         fetched = await config.fetch(PROXY, "token")
         assert config.registered(PROXY, "token", fetched) == merged(PROXY, DEFAULTS)
-        request = servers.asked[0]
+        request = servers.requests[0]
         assert (request.name, request.token, request.min_query_index) == ("web", "token", 0)
-        assert [one.id for one in request.upstream_ids or ()] == ["db", "other"]
-        await until(lambda: servers.asked[-1].min_query_index == 7)
+        assert [upstream.id for upstream in request.upstream_ids or ()] == ["db", "other"]
+        await until(lambda: servers.requests[-1].min_query_index == 7)
         assert seen == []
-        servers.answer = replace(DEFAULTS, index=9, mesh_gateway=MeshGatewayConfig("remote"))
+        servers.response = replace(DEFAULTS, index=9, mesh_gateway=MeshGatewayConfig("remote"))
         servers.changed.set()
         await until(lambda: seen)
         assert seen[0].proxy.mesh_gateway.mode == "remote"
         config.removed("p")
-        count = len(servers.asked)
-        servers.answer = replace(DEFAULTS, index=11)
+        count = len(servers.requests)
+        servers.response = replace(DEFAULTS, index=11)
         servers.changed.set()
         for _ in range(20):
             await asyncio.sleep(0)
-        assert len(servers.asked) == count
+        assert len(servers.requests) == count
 
 
 async def test_nothing_is_kept_about_a_proxy_whose_registration_is_refused() -> None:
@@ -139,10 +139,10 @@ async def test_nothing_is_kept_about_a_proxy_whose_registration_is_refused() -> 
         assert not config._defaults
 
 
-async def test_a_gateway_asks_by_its_own_name_with_the_agents_token() -> None:
+async def test_a_gateway_queries_by_its_own_name_with_the_agents_token() -> None:
     async with central_config() as (servers, config, _):
         await config.fetch(NodeService(id="g", service="gw", kind="mesh-gateway"), "")
-        assert (servers.asked[0].name, servers.asked[0].token) == ("gw", "agent")
+        assert (servers.requests[0].name, servers.requests[0].token) == ("gw", "agent")
 
 
 async def test_a_registration_waits_for_the_servers_and_fails_without() -> None:
@@ -154,20 +154,20 @@ async def test_a_registration_waits_for_the_servers_and_fails_without() -> None:
         ):
             await config.fetch(PROXY, "")
         config.registered(PROXY, "")  # from a file, at start: what comes later is added
-        await until(lambda: len(servers.asked) > 1)
+        await until(lambda: len(servers.requests) > 1)
         servers.error = None
-        await until(lambda: servers.asked[-1].min_query_index == 7)
+        await until(lambda: servers.requests[-1].min_query_index == 7)
 
 
 @pytest.mark.parametrize("enabled", [True, False])
 async def test_other_services_are_none_of_its_business(enabled: bool) -> None:
     async with central_config(enabled=enabled) as (servers, config, _):
         plain = NodeService(id="web", service="web")
-        one = plain if enabled else PROXY
-        await config.fetch(one, "")
-        assert config.registered(one, "") is one
+        service = plain if enabled else PROXY
+        await config.fetch(service, "")
+        assert config.registered(service, "") is service
         await asyncio.sleep(0)
-        assert servers.asked == []
+        assert servers.requests == []
 
 
 async def test_a_proxy_from_before_a_restart_can_wait_for_its_defaults() -> None:

@@ -19,7 +19,7 @@ def test_checks_take_node_and_service_from_their_owner() -> None:
     assert (check.node, check.service_name, check.service_tags) == ("web", "shop", ["v1"])
 
 
-def test_unknown_ids_are_refused_in_the_references_words() -> None:
+def test_unknown_ids_are_refused_with_consuls_messages() -> None:
     state = _state()
     with pytest.raises(
         LocalStateError, match=r'Unknown service "x"\. Ensure that the service ID is'

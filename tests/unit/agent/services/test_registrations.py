@@ -211,7 +211,7 @@ async def test_registering_again_keeps_the_status_and_can_replace_checks() -> No
         assert agent.runner.stats()["check_ttls"] == "1"
 
 
-async def test_what_is_not_allowed_or_unknown_is_refused() -> None:
+async def test_forbidden_or_unknown_registrations_are_refused() -> None:
     async with _running_agent(None) as agent:
         reg = agent.registrations
         script = CheckDefinition(name="s", script_args=["true"], interval_ns=TTL)
@@ -273,7 +273,7 @@ async def test_first_results_wait_for_probes_alone() -> None:
         assert reg.first_results()
 
 
-async def test_what_a_full_disk_does_not_keep_is_not_registered(
+async def test_a_registration_fails_if_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     changed = msgspec.structs.replace(SHOP.service, port=81)

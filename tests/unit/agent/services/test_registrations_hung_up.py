@@ -89,7 +89,7 @@ async def test_removed_registrations_do_not_return_after_a_restart(tmp_path: Pat
     assert _names(files) == files.registered == ["later"]
 
 
-async def test_a_change_is_dropped_if_its_client_hangs_up_before_its_turn(
+async def test_a_change_is_dropped_if_its_client_hangs_up_before_it_is_scheduled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = _Files(tmp_path)

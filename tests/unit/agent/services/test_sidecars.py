@@ -55,7 +55,7 @@ def test_an_empty_one_stands_before_the_service_with_its_tags_and_meta() -> None
     assert service.locally_registered_as_sidecar
 
 
-def test_what_it_says_itself_counts() -> None:
+def test_explicit_settings_of_a_sidecar_override_the_defaults() -> None:
     given = {
         "Name": "mine", "Port": 9, "Token": "other", "Tags": ["b"], "Meta": {"x": "y"},
         "Check": {"TTL": "10s"}, "Proxy": {"LocalServicePort": 81},

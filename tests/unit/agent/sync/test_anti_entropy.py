@@ -164,7 +164,7 @@ async def test_a_token_that_servers_do_not_know_yet_is_tried_again_soon(
         await until(lambda: "web" in agent.catalog.services)
 
 
-async def test_a_service_needs_no_right_to_its_node(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_service_needs_no_permission_for_its_node(monkeypatch: pytest.MonkeyPatch) -> None:
     agent = _Agent()
     register = agent.catalog._register
 
@@ -214,7 +214,7 @@ async def test_node_update_denied_is_not_repeated() -> None:
 
 
 @pytest.mark.parametrize("error", [NoLeaderError(), NoServersError(), TimeoutError()])
-async def test_servers_that_are_away_are_asked_again(
+async def test_servers_that_are_away_are_queried_again(
     error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(anti_entropy, "RETRY_S_MIN", 0.01)
@@ -228,17 +228,17 @@ async def test_servers_that_are_away_are_asked_again(
         await until(lambda: "web" in agent.catalog.services)
 
 
-async def test_comparison_asked_for_while_one_runs_is_not_lost() -> None:
+async def test_comparison_requested_while_one_runs_is_not_lost() -> None:
     agent = _Agent()
     gate = asyncio.Event()
-    answer, once = agent.catalog.call, []
+    response, once = agent.catalog.call, []
 
     async def slow(method: Method, request: object) -> object:
         if method == methods.HEALTH_NODE_CHECKS and not once:
             once.append(1)
             agent.sync.trigger_full()
             await gate.wait()
-        return await answer(method, request)
+        return await response(method, request)
 
     agent.catalog.call = slow  # type: ignore[method-assign]
     async with agent:
@@ -249,12 +249,12 @@ async def test_comparison_asked_for_while_one_runs_is_not_lost() -> None:
         )
 
 
-async def test_what_changed_while_it_was_sent_is_sent_again() -> None:
+async def test_an_entry_that_changed_while_it_was_sent_is_sent_again() -> None:
     agent = _Agent()
-    answer = agent.catalog.call
+    response = agent.catalog.call
 
     async def racing(method: Method, request: object) -> object:
-        result = await answer(method, request)
+        result = await response(method, request)
         service = getattr(request, "service", None)
         if service is not None and service.port == 1:
             agent.state.add_service(_service("web", port=2))
@@ -367,7 +367,7 @@ async def test_hung_servers_hold_up_one_registration_for_a_bounded_time(
 async def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
     agent = _Agent()
     in_flight, most = 0, 0
-    answer = agent.catalog.call
+    response = agent.catalog.call
 
     async def call(method: Method, request: object) -> object:
         nonlocal in_flight, most
@@ -375,7 +375,7 @@ async def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> No
         most = max(most, in_flight)
         await asyncio.sleep(0)
         in_flight -= 1
-        return await answer(method, request)
+        return await response(method, request)
 
     agent.catalog.call = call  # type: ignore[method-assign]
     for number in range(50):

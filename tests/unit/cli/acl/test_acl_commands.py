@@ -11,7 +11,7 @@ import pytest
 from proconsul.cli.acl import support as s
 from proconsul.cli.errors import CommandError
 from proconsul.cli.main import main
-from tests.unit.cli.cli_support import answering_agent
+from tests.unit.cli.cli_support import fake_agent
 
 
 class Rows:
@@ -79,12 +79,12 @@ def test_a_bootstrap_may_take_the_secret_from_a_file(
 ) -> None:
     secret = "22eaeed1-bdbd-4651-724e-42ae6c43e387"  # a secret of tests
     (tmp_path / "secret").write_text(f"{secret}\n")
-    with answering_agent(monkeypatch) as agent:
+    with fake_agent(monkeypatch) as agent:
         token = {
             "AccessorID": "a", "SecretID": secret, "Description": "", "Local": False,
             "CreateTime": "2026-11-23T02:42:56Z",
         }  # fmt: skip
-        agent.answers["/v1/acl/bootstrap"] = 200, token
+        agent.responses["/v1/acl/bootstrap"] = 200, token
         assert main(["acl", "bootstrap", str(tmp_path / "secret")]) == 0
     assert json.loads(agent.requests[0][2]) == {"BootstrapSecret": secret}
     assert secret in capsys.readouterr().out
@@ -95,7 +95,7 @@ def test_an_update_keeps_policies_and_roles_that_it_does_not_mention(
 ) -> None:
     """Consul #16288."""
     links, path = {"Policies": [{"ID": "p"}], "Roles": [{"ID": "r"}]}, f"/v1/acl/token/{'a' * 36}"
-    with answering_agent(monkeypatch) as agent:
-        agent.answers = {path: (200, links), f"PUT {path}": (500, "")}
+    with fake_agent(monkeypatch) as agent:
+        agent.responses = {path: (200, links), f"PUT {path}": (500, "")}
         main(["acl", "token", "update", "-id", "a" * 36, "-description=x"])
     assert links.items() <= json.loads(agent.requests[-1][2]).items()

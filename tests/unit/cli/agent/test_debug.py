@@ -78,10 +78,10 @@ def test_the_archive_has_all_of_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """Consul #10279, #10804, #12359, #17596."""
-    one = capture(Agent(profiles=profiles), tmp_path)
-    version = one.prepare()
-    one._interval_s = one._duration_s = 0.3
-    assert one.run(version) == 0
+    first = capture(Agent(profiles=profiles), tmp_path)
+    version = first.prepare()
+    first._interval_s = first._duration_s = 0.3
+    assert first.run(version) == 0
     assert [path.name for path in tmp_path.iterdir()] == ["kept.tar.gz"]
     with tarfile.open(tmp_path / "kept.tar.gz") as packed:
         names = {Path(name).name for name in packed.getnames()}
@@ -92,6 +92,6 @@ def test_the_archive_has_all_of_it(
     assert names >= wanted
     assert bool(names & traces) is profiles
     assert index["Targets"] == [t for t in debug.TARGETS if profiles or t != "pprof"]
-    said = capsys.readouterr()
-    assert ("Unable to capture pprof" in said.err) is not profiles
-    assert said.out.endswith("kept.tar.gz\n")
+    output = capsys.readouterr()
+    assert ("Unable to capture pprof" in output.err) is not profiles
+    assert output.out.endswith("kept.tar.gz\n")

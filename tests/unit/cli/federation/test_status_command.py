@@ -1,4 +1,4 @@
-"""`federation status` against an agent that answers with a given report."""
+"""`federation status` against an agent that responds with a given report."""
 
 from __future__ import annotations
 
@@ -144,7 +144,9 @@ def test_json_is_the_report_as_it_is(capsys: pytest.CaptureFixture[str]) -> None
         assert status(address) == 0
 
 
-def test_a_follower_names_the_leader_as_the_one_to_ask(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_follower_names_the_leader_as_the_server_to_query(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     replication = {**REPORT["Replication"], "Running": False}
     with agent({**REPORT, "Leader": False, "Replication": replication}) as address:
         assert status(address) == 1

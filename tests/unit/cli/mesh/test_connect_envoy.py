@@ -53,7 +53,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
         def log_message(self, format: str, *args: object) -> None:
             pass
 
-        def answer(self, value: object) -> None:
+        def respond(self, value: object) -> None:
             status, text = state.early.pop(0) if state.early else (state.status, json.dumps(value))
             body = text.encode()
             self.send_response(status)
@@ -253,7 +253,7 @@ def test_agent_that_refuses(agent: Agent, capsys: pytest.CaptureFixture[str]) ->
     assert 'Error registering service "mesh-gateway": Unexpected response code: 403' in error
 
 
-def test_what_is_not_there_yet_at_the_start_is_waited_for_and_named(
+def test_a_prerequisite_that_is_missing_at_the_start_is_waited_for_and_named(
     agent: Agent, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(startup_retry, "PAUSE_S", 0.0)
@@ -265,8 +265,8 @@ def test_what_is_not_there_yet_at_the_start_is_waited_for_and_named(
     ]
     argv = ["-http-addr", agent.address, "-gateway=mesh", "-register", "-bootstrap"]
     assert run(argv) == 0
-    said = capsys.readouterr().err.splitlines()
-    awaited = [line for line in said if line.startswith("==> Waiting for ")]
+    output = capsys.readouterr().err.splitlines()
+    awaited = [line for line in output if line.startswith("==> Waiting for ")]
     assert [line.rpartition("(")[2] for line in awaited] == [
         "No known Consul servers))", "No cluster leader))", "ACL not found))", "Permission denied))"
     ]  # fmt: skip
@@ -292,7 +292,7 @@ def test_a_proxy_may_be_registered_after_the_start(
     assert "==> Waiting for gw-1 to be registered with this agent" in capsys.readouterr().err
 
 
-def test_waiting_ends(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:
+def test_waiting_times_out(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:
     agent.early = [(403, "ACL not found")]
     argv = ["-http-addr", agent.address, "-gateway=mesh", "-register", "-bootstrap", "-wait=0s"]
     assert run(argv) == 1

@@ -7,7 +7,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
 from proconsul.domain.golang.json import to_json
-from tests.unit.cli.cli_support import answering_agent
+from tests.unit.cli.cli_support import fake_agent
 
 
 @pytest.mark.parametrize(("verdict", "status"), [("fails", 1), ("unknown", 2), ("depends", 3)])
@@ -18,8 +18,8 @@ def test_the_problem_comes_last_and_sets_the_exit_status(
         "source", "dc2", Verdict(verdict), "It is down.", "proxy-down", "Start it.", ("\x1b[2J",)
     )
     report = Report("web", "api", "dc2", hop.verdict, hop, (Path("api", hop.verdict, (hop,)),))
-    with answering_agent(monkeypatch) as agent:
-        agent.answers["/v1/internal/mesh/why"] = (200, to_json(report))
+    with fake_agent(monkeypatch) as agent:
+        agent.responses["/v1/internal/mesh/why"] = (200, to_json(report))
         assert main(["mesh", "why", "web", "api", "-datacenter", "dc2"]) == status
     text = capsys.readouterr().out
     assert "dc=dc2" in agent.requests[0][1]
@@ -27,7 +27,9 @@ def test_the_problem_comes_last_and_sets_the_exit_status(
     assert "\x1b" not in text
 
 
-@pytest.mark.parametrize("words", ["web", "web api db", "web api -bogus", "-format xml web api"])
-def test_wrong_arguments_show_the_usage(words: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["mesh", "why", *words.split()]) == 2
+@pytest.mark.parametrize(
+    "arguments", ["web", "web api db", "web api -bogus", "-format xml web api"]
+)
+def test_wrong_arguments_show_the_usage(arguments: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["mesh", "why", *arguments.split()]) == 2
     assert "Usage: " in capsys.readouterr().err

@@ -14,7 +14,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.wire.raft import Configuration
-from tests.unit.cli.cli_support import Agent, answering_agent
+from tests.unit.cli.cli_support import Agent, fake_agent
 
 CONFIG = (
     b'{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,'
@@ -28,8 +28,8 @@ AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 @pytest.fixture
 def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
-    with answering_agent(monkeypatch) as one:
-        yield one
+    with fake_agent(monkeypatch) as first:
+        yield first
 
 
 @pytest.fixture
@@ -40,8 +40,10 @@ def archive() -> bytes:
     return out.getvalue()
 
 
-def test_what_is_set_is_what_was_given(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:
-    agent.answers[f"GET {AUTOPILOT}"] = (200, CONFIG)
+def test_only_the_given_settings_are_changed(
+    agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    agent.responses[f"GET {AUTOPILOT}"] = (200, CONFIG)
     assert main(["operator", "autopilot", "set-config", "-min-quorum=3",
                  "-last-contact-threshold=1.5s"]) == 0  # fmt: skip
     assert capsys.readouterr().out == "Configuration updated!\n"
@@ -50,7 +52,7 @@ def test_what_is_set_is_what_was_given(agent: Agent, capsys: pytest.CaptureFixtu
     assert b'"MinQuorum": 3' in body
     assert b'"LastContactThreshold": "1.5s"' in body
     assert b'"MaxTrailingLogs": 250' in body
-    agent.answers[AUTOPILOT] = (200, False)
+    agent.responses[AUTOPILOT] = (200, False)
     assert main(["operator", "autopilot", "set-config"]) == 1
     assert "could not be atomically updated" in capsys.readouterr().out
     assert main(["operator", "autopilot", "set-config", "-last-contact-threshold=x"]) == 1
@@ -60,7 +62,7 @@ def test_what_is_set_is_what_was_given(agent: Agent, capsys: pytest.CaptureFixtu
 
 def test_leadership_is_handed_over(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:
     path = "/v1/operator/raft/transfer-leader"
-    agent.answers[f"POST {path}"] = (200, b'{"Success":true}')
+    agent.responses[f"POST {path}"] = (200, b'{"Success":true}')
     assert main(["operator", "raft", "transfer-leader"]) == 0
     assert main(["operator", "raft", "transfer-leader", "-id=i"]) == 0
     assert capsys.readouterr().out == "Success\nSuccess\n"
@@ -71,16 +73,16 @@ def test_a_snapshot_gets_its_name_once_it_is_whole(
     agent: Agent, archive: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "backup.snap"
-    agent.answers["/v1/snapshot"] = (200, archive[:-5])
+    agent.responses["/v1/snapshot"] = (200, archive[:-5])
     assert main(["snapshot", "save", str(path)]) == 1
     assert "Error verifying snapshot file: unexpected EOF" in capsys.readouterr().err
-    agent.answers["/v1/snapshot"] = (500, "No cluster leader")
+    agent.responses["/v1/snapshot"] = (500, "No cluster leader")
     assert main(["snapshot", "save", str(path)]) == 1
     assert capsys.readouterr().err == (
         "Error saving snapshot: Unexpected response code: 500 (No cluster leader)\n"
     )
     assert list(tmp_path.iterdir()) == []
-    agent.answers["/v1/snapshot"] = (200, archive)
+    agent.responses["/v1/snapshot"] = (200, archive)
     assert main(["snapshot", "save", "-stale", str(path)]) == 0
     assert capsys.readouterr().out == "Saved and verified snapshot to index 77\n"
     assert agent.requests[-1][1] == "/v1/snapshot?stale="
@@ -98,7 +100,7 @@ def test_a_snapshot_gets_its_name_once_it_is_whole(
 def test_a_snapshot_is_written_through_nobodys_link(
     agent: Agent, archive: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    agent.answers["GET /v1/snapshot"] = (200, archive)
+    agent.responses["GET /v1/snapshot"] = (200, archive)
     precious = tmp_path / "precious"
     precious.write_bytes(b"mine")
     directory = tmp_path / "shared"
@@ -110,7 +112,7 @@ def test_a_snapshot_is_written_through_nobodys_link(
     assert precious.read_bytes() == b"mine"
     assert path.read_bytes() == archive
     assert (path.is_symlink(), path.stat().st_mode & 0o777) == (False, 0o600)
-    agent.answers["GET /v1/snapshot"] = (200, archive[:50])
+    agent.responses["GET /v1/snapshot"] = (200, archive[:50])
     assert main(["snapshot", "save", str(path)]) == 1
     assert "Error verifying snapshot file" in capsys.readouterr().err
     assert path.read_bytes() == archive
@@ -162,11 +164,11 @@ def test_keys_can_be_listed_recursively_without_values(
     agent: Agent, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Consul #13493."""
-    agent.answers["/v1/kv/a"] = (200, ["a/b/c"])
+    agent.responses["/v1/kv/a"] = (200, ["a/b/c"])
     assert main(["kv", "get", "-keys", "-recurse", "a"]) == 0
     assert agent.requests[-1][1] == "/v1/kv/a?keys="
     numbers = dict.fromkeys(("CreateIndex", "Flags", "LockIndex", "ModifyIndex"), 1)
-    agent.answers["/v1/kv/a"] = (200, [{"Key": "a/b/c", "Value": "eA==", **numbers}])
+    agent.responses["/v1/kv/a"] = (200, [{"Key": "a/b/c", "Value": "eA==", **numbers}])
     assert main(["kv", "get", "-keys", "-recurse", "-detailed", "a"]) == 0
     assert capsys.readouterr().out.endswith("Session          -\n\n")
 

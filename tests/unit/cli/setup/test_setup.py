@@ -85,7 +85,7 @@ def test_a_second_run_changes_nothing_and_a_further_machine_is_added(capsys: Out
     assert Path("dc1/web1/tls/client.pem") in after
 
 
-def test_what_was_edited_stays_unless_force_is_given(capsys: Output) -> None:
+def test_an_edited_file_stays_unless_force_is_given(capsys: Output) -> None:
     assert main(["setup", *THREE]) == 0
     before = contents()
     settings = Path("dc1/s1/agent.hcl")

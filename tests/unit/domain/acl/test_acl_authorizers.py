@@ -18,7 +18,7 @@ def _of(text: str, *, default_allow: bool = False) -> Authorizer:
 
 
 def test_an_exact_name_comes_before_any_prefix_and_the_longest_prefix_before_others() -> None:
-    may = _of(
+    permissions = _of(
         """
         key "foo/bar" { policy = "write" }
         key_prefix "" { policy = "read" }
@@ -26,13 +26,13 @@ def test_an_exact_name_comes_before_any_prefix_and_the_longest_prefix_before_oth
         key_prefix "foo/bar" { policy = "list" }
         """
     )
-    assert may.key_read("zip")
-    assert not may.key_write("zip")
-    assert not may.key_read("foo/x")
-    assert may.key_write("foo/bar")
-    assert not may.key_write("foo/bar2")
-    assert may.key_list("foo/bar2")
-    assert not may.key_list("zip")
+    assert permissions.key_read("zip")
+    assert not permissions.key_write("zip")
+    assert not permissions.key_read("foo/x")
+    assert permissions.key_write("foo/bar")
+    assert not permissions.key_write("foo/bar2")
+    assert permissions.key_list("foo/bar2")
+    assert not permissions.key_list("zip")
 
 
 @pytest.mark.parametrize("policy", LEVELS)
@@ -42,36 +42,38 @@ def test_levels_grant_what_they_say_and_the_default_the_rest(
 ) -> None:
     kinds = ("agent", "event", "node", "query", "service", "session")
     text = "\n".join(f'{kind} "a" {{ policy = "{policy}" }}' for kind in kinds)
-    may = _of(text, default_allow=default_allow)
+    permissions = _of(text, default_allow=default_allow)
     for kind in kinds:
         name = "prepared_query" if kind == "query" else kind
-        read, write = getattr(may, f"{name}_read"), getattr(may, f"{name}_write")
+        read, write = getattr(permissions, f"{name}_read"), getattr(permissions, f"{name}_write")
         assert read("a") is (policy != "deny")
         assert write("a") is (policy == "write")
         assert read("ab") is write("ab") is default_allow
 
 
 @pytest.mark.parametrize("policy", LEVELS)
-def test_words_without_names(policy: str) -> None:
-    may = _of(f'acl = "{policy}" keyring = "{policy}" operator = "{policy}"', default_allow=True)
+def test_rules_without_names_apply_to_the_whole_resource(policy: str) -> None:
+    permissions = _of(
+        f'acl = "{policy}" keyring = "{policy}" operator = "{policy}"', default_allow=True
+    )
     for word in ("acl", "keyring", "operator"):
-        assert getattr(may, f"{word}_read")() is (policy != "deny")
-        assert getattr(may, f"{word}_write")() is (policy == "write")
-    assert may.snapshot() is (policy == "write")
+        assert getattr(permissions, f"{word}_read")() is (policy != "deny")
+        assert getattr(permissions, f"{word}_write")() is (policy == "write")
+    assert permissions.snapshot() is (policy == "write")
 
 
 def test_a_default_of_allow_does_not_manage_acls() -> None:
-    may = Authorizer(NO_RULES, default_allow=True)
-    assert may.key_write_prefix("")
-    assert may.operator_write()
-    assert may.intention_default_allow()
-    assert not may.acl_read()
-    assert not may.acl_write()
-    assert not may.snapshot()
+    permissions = Authorizer(NO_RULES, default_allow=True)
+    assert permissions.key_write_prefix("")
+    assert permissions.operator_write()
+    assert permissions.intention_default_allow()
+    assert not permissions.acl_read()
+    assert not permissions.acl_write()
+    assert not permissions.snapshot()
 
 
 def test_intentions_follow_the_service_unless_they_are_named() -> None:
-    may = _of(
+    permissions = _of(
         """
         service "read" { policy = "read" }
         service "write" { policy = "write" }
@@ -79,11 +81,11 @@ def test_intentions_follow_the_service_unless_they_are_named() -> None:
         service "other" { policy = "deny" intentions = "write" }
         """
     )
-    assert may.intention_read("read")
-    assert not may.intention_write("write")
-    assert may.intention_read("write")
-    assert not may.intention_read("deny")
-    assert may.intention_write("other")
+    assert permissions.intention_read("read")
+    assert not permissions.intention_write("write")
+    assert permissions.intention_read("write")
+    assert not permissions.intention_read("deny")
+    assert permissions.intention_write("other")
 
 
 @pytest.mark.parametrize(
@@ -110,9 +112,9 @@ def test_intentions_follow_the_service_unless_they_are_named() -> None:
 def test_the_wildcard_intention_is_read_by_any_and_written_by_all(
     text: str, read: bool, write: bool
 ) -> None:
-    may = _of(text)
-    assert may.intention_read("*") is read
-    assert may.intention_write("*") is write
+    permissions = _of(text)
+    assert permissions.intention_read("*") is read
+    assert permissions.intention_write("*") is write
 
 
 @pytest.mark.parametrize(
@@ -138,13 +140,13 @@ def test_without_a_rule_the_default_says_whether_a_tree_may_be_deleted() -> None
 
 
 def test_the_agent_master_token_is_for_its_own_agent() -> None:
-    may = agent_master("me")
-    assert may.agent_write("me")
-    assert not may.agent_read("me2")
-    assert may.node_read("anything")
-    assert not may.node_write("me")
-    assert not may.service_read("web")
-    assert not may.operator_read()
+    permissions = agent_master("me")
+    assert permissions.agent_write("me")
+    assert not permissions.agent_read("me2")
+    assert permissions.node_read("anything")
+    assert not permissions.node_write("me")
+    assert not permissions.service_read("web")
+    assert not permissions.operator_read()
 
 
 @pytest.mark.parametrize("name", ["", "*", "web"])

@@ -21,16 +21,16 @@ ALL = [
 ]  # fmt: skip
 
 
-def _allowed(rules: str, *asked: tuple[str, str, str]) -> list[bool]:
-    may = authorizer([parse_rules(rules)], default_allow=False)
-    requests = [ACLAuthorizationRequest(*one) for one in asked]
-    return [answer.allow for answer in authorize_all(may, requests)]
+def _allowed(rules: str, *requested: tuple[str, str, str]) -> list[bool]:
+    permissions = authorizer([parse_rules(rules)], default_allow=False)
+    requests = [ACLAuthorizationRequest(*request) for request in requested]
+    return [response.allow for response in authorize_all(permissions, requests)]
 
 
 def test_the_management_policy_grants_everything_and_none_nothing() -> None:
-    asked = [(resource, "x", access) for resource, access in ALL]
-    assert all(_allowed(MANAGEMENT_RULES, *asked))
-    assert not any(_allowed("", *asked))
+    requested = [(resource, "x", access) for resource, access in ALL]
+    assert all(_allowed(MANAGEMENT_RULES, *requested))
+    assert not any(_allowed("", *requested))
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_the_management_policy_grants_everything_and_none_nothing() -> None:
         ("acl", "", "Invalid access level for acl resource: "),
     ],
 )
-def test_what_makes_no_sense_is_refused(resource: str, access: str, reason: str) -> None:
+def test_invalid_requests_are_refused(resource: str, access: str, reason: str) -> None:
     with pytest.raises(DomainError) as caught:
         _allowed("", (resource, "", access))
     assert str(caught.value) == reason

@@ -1,4 +1,4 @@
-"""Policies as text: what is read, and the words of what is refused (acl/policy_test.go)."""
+"""Policies as text: what is read, and the error messages (acl/policy_test.go)."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_rule_written_twice_denies_if_one_of_both_does() -> None:
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "stands"),
+    ("first", "other", "stands"),
     [
         ("deny", "write", "deny"),
         ("read", "write", "write"),
@@ -69,10 +69,10 @@ def test_a_rule_written_twice_denies_if_one_of_both_does() -> None:
         ("read", "deny", "deny"),
     ],
 )
-def test_deny_before_write_before_list_before_read(one: str, other: str, stands: str) -> None:
+def test_deny_before_write_before_list_before_read(first: str, other: str, stands: str) -> None:
     rules = [
         PolicyRules(acl=policy, exact={Resource.KEY: (Rule("a", policy),)})
-        for policy in (one, other)
+        for policy in (first, other)
     ]
     for order in (rules, rules[::-1]):
         merged = merge_rules(order)
@@ -81,9 +81,9 @@ def test_deny_before_write_before_list_before_read(one: str, other: str, stands:
 
 
 def test_policy_and_intentions_of_a_service_are_merged_apart() -> None:
-    one = parse_rules('service "a" { policy = "read" intentions = "write" }')
+    first = parse_rules('service "a" { policy = "read" intentions = "write" }')
     other = parse_rules('service "a" { policy = "write" intentions = "read" }')
-    assert merge_rules([one, other]).exact[Resource.SERVICE] == (Rule("a", "write", "write"),)
+    assert merge_rules([first, other]).exact[Resource.SERVICE] == (Rule("a", "write", "write"),)
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_policy_and_intentions_of_a_service_are_merged_apart() -> None:
         ("acl", "key 'acl' expected start of object ('{') or assignment ('=')"),
     ],
 )
-def test_what_is_wrong_is_said_in_consuls_words(text: str, reason: str) -> None:
+def test_invalid_rules_are_refused_with_consuls_messages(text: str, reason: str) -> None:
     with pytest.raises(RulesError) as caught:
         parse_rules(text)
     assert reason in str(caught.value)
@@ -135,11 +135,11 @@ def test_text_and_nesting_are_bounded() -> None:
 
 def test_merging_leaves_the_merged_as_they_are() -> None:
     """Consul's cache keeps what one token's merge wrote into a rule, for all tokens."""
-    one, other = (parse_rules(f'service "a" {{ policy = "{p}" }}') for p in ("read", "deny"))
-    assert merge_rules([one, other]).exact[Resource.SERVICE] == (Rule("a", "deny"),)
-    assert merge_rules([one]).exact[Resource.SERVICE] == (Rule("a", "read"),)
+    first, other = (parse_rules(f'service "a" {{ policy = "{p}" }}') for p in ("read", "deny"))
+    assert merge_rules([first, other]).exact[Resource.SERVICE] == (Rule("a", "deny"),)
+    assert merge_rules([first]).exact[Resource.SERVICE] == (Rule("a", "read"),)
 
 
-def test_json_that_is_none_is_said_so_in_pythons_words() -> None:
+def test_invalid_json_is_reported_with_pythons_message() -> None:
     with pytest.raises(RulesError, match="Expecting property name enclosed in double quotes"):
         parse_rules("{acl = 1}")

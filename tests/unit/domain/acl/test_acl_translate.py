@@ -45,7 +45,7 @@ def test_translated_rules_mean_the_same() -> None:
         translate_legacy_rules("agent {")
 
 
-def test_what_old_agents_are_sent() -> None:
+def test_old_agents_get_translated_rules() -> None:
     rules = parse_rules(
         'key "a" { policy = "read" } key_prefix "b" { policy = "write" } acl = "read"'
     )

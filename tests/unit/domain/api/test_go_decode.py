@@ -9,7 +9,7 @@ from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.operator.types import AutopilotConfig
 
 
-def test_what_is_not_utf8_is_replaced_as_go_does() -> None:
+def test_invalid_utf8_is_replaced_as_go_does() -> None:
     assert parse_json(b'{"Name": "a\xff"}') == {"Name": "a\ufffd"}
     assert parse_json(rb'[{"\ud800": "a\udfff\ud83d\ude00"}]') == [{"\ufffd": "a\ufffd\U0001f600"}]
 

@@ -86,9 +86,9 @@ def test_only_changes_are_news() -> None:
     assert progress.news({"c": []}, 8)[0] is True
 
 
-def test_an_event_is_told_once() -> None:
+def test_an_event_is_delivered_once() -> None:
     progress = WatchProgress(parse_watch({"type": "event"}))
-    one, two = ({"ID": one} for one in IDS)
+    one, two = ({"ID": row_id} for row_id in IDS)
     assert progress.news([one], event_index(IDS[0])) == (True, [one])
     assert progress.news([one, two], event_index(IDS[1])) == (True, [two])
     progress.failed()

@@ -75,7 +75,7 @@ def test_nil_is_the_zero_value_in_a_large_struct() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 5000])
-def test_what_is_incomplete_or_has_more_behind_it_is_refused(cut: int) -> None:
+def test_incomplete_or_trailing_data_is_refused(cut: int) -> None:
     data = encode({"Checks": [{}] * 80_000})
     for wrong in (data[:-cut], data + b"\x80" * cut):
         with pytest.raises(WireError):

@@ -18,7 +18,7 @@ NODE = c.Node(node="n", meta={"a": "b"})
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         kv.IndexedDirEntries(entries=ENTRIES, index=5, known_leader=True),
         kv.IndexedDirEntries(entries=[kv.DirEntry.of("a", bytes(100_000))]),
@@ -32,13 +32,15 @@ NODE = c.Node(node="n", meta={"a": "b"})
         c.IndexedNodes(nodes=None),
     ],
 )
-def test_an_answer_is_the_same_as_in_one_piece(answer: object) -> None:
-    data = encode(answer)
-    assert decode_large(data, type(answer)) == decode(data, type(answer)) == answer
+def test_a_response_is_the_same_as_without_batches(response: object) -> None:
+    data = encode(response)
+    assert decode_large(data, type(response)) == decode(data, type(response)) == response
 
 
-def test_what_a_newer_server_adds_is_passed_over() -> None:
-    data = encode({"New": ["x" * 100] * 1000, "Entries": [encode_free(one) for one in ENTRIES[:9]]})
+def test_fields_that_a_newer_server_adds_are_skipped() -> None:
+    data = encode(
+        {"New": ["x" * 100] * 1000, "Entries": [encode_free(entry) for entry in ENTRIES[:9]]}
+    )
     assert len(decode_large(data, kv.IndexedDirEntries).entries or ()) == 9
 
 
@@ -47,7 +49,7 @@ def encode_free(entry: kv.DirEntry) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("cut", [1, 1000, 70_000])
-def test_a_truncated_answer_is_refused(cut: int) -> None:
+def test_a_truncated_response_is_refused(cut: int) -> None:
     data = encode(kv.IndexedKeyList(keys=["k" * 50] * 3000))
     with pytest.raises(WireError):
         decode_large(data[:-cut], kv.IndexedKeyList)

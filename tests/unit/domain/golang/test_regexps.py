@@ -99,7 +99,7 @@ def test_agrees_with_an_engine_that_backtracks() -> None:
         assert bool(matching(expression, [text])) is (found is not None), (expression, text)
 
 
-def test_what_makes_others_backtrack_is_linear_here() -> None:
+def test_patterns_that_make_other_engines_backtrack_are_linear_here() -> None:
     regexp, text = compile_regexp("^(a+)+$"), "a" * 20_000 + "b"
     assert not regexp.matches(text)
 

@@ -101,7 +101,7 @@ def test_negative_numbers_of_unsigned_fields_stay_unsigned() -> None:
          "'map[string]interface {}'"),
     ],
 )  # fmt: skip
-def test_what_is_no_entry(raw: Any, text: str) -> None:
+def test_malformed_entries_are_refused(raw: Any, text: str) -> None:
     with pytest.raises((ConfigEntryError, WeakDecodeError)) as caught:
         from_map(raw)
     assert str(caught.value) == text
@@ -157,7 +157,7 @@ def test_weights_are_those_of_a_float32() -> None:
          f'1 error occurred:\n\t* Meta key "{"k" * 129}" exceeds maximum length 128\n\n'),
     ],
 )  # fmt: skip
-def test_what_must_not_be_written(raw: dict[str, Any], text: str) -> None:
+def test_invalid_writes_are_refused(raw: dict[str, Any], text: str) -> None:
     with pytest.raises(InvalidEntryError, match=f"^{re.escape(text)}$"):
         made(raw)
 
@@ -220,13 +220,13 @@ def test_messages_carry_entries_of_every_kind(raw: dict[str, Any]) -> None:
     entry = made(raw)
     request = ConfigEntryRequest("upsert-cas", "dc2", entry, "secret")
     assert decode(encode(request), ConfigEntryRequest) == request
-    for answer in (
+    for response in (
         ConfigEntryResponse(entry=entry, index=5, known_leader=True),
         IndexedConfigEntries(kind=entry.kind, entries=(entry, entry), index=6),
         IndexedConfigEntries(entries=(entry,), index=6),
         IndexedGenericConfigEntries(entries=(entry, replace(made(PROXY), name="other")), index=7),
     ):
-        assert decode(encode(answer), type(answer)) == answer
+        assert decode(encode(response), type(response)) == response
 
 
 def test_proxy_defaults_marshal_themselves_within_the_message() -> None:
@@ -236,7 +236,7 @@ def test_proxy_defaults_marshal_themselves_within_the_message() -> None:
 
 
 def test_no_entry_and_resolved_configuration() -> None:
-    for answer in (
+    for response in (
         ConfigEntryResponse(index=3),
         ServiceConfigResponse(
             index=4,
@@ -244,7 +244,7 @@ def test_no_entry_and_resolved_configuration() -> None:
             upstream_id_configs=[UpstreamConfig(ServiceId("a"), {"protocol": "tcp"})],
         ),
     ):
-        assert decode(encode(answer), type(answer)) == answer
+        assert decode(encode(response), type(response)) == response
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])

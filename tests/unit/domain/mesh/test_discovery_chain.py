@@ -30,7 +30,7 @@ def chain_inputs(*entries: Any, **request: Any) -> tuple[CompileRequest, ChainEn
     made = [from_map(entry).normalize() if isinstance(entry, dict) else entry for entry in entries]
 
     def lookup(type_: type) -> Any:
-        return {one.name: one for one in made if isinstance(one, type_)}.get
+        return {item.name: item for item in made if isinstance(item, type_)}.get
 
     return (
         CompileRequest(**{"service": "main", "datacenter": "dc1", "use_datacenter": "dc1",
@@ -85,8 +85,8 @@ def test_splitters_behind_splitters_are_merged() -> None:
     chain = compiled(
         HTTP, splitter("main", (60, "a"), (40, "b")), splitter("a", (25, "x"), (75, "y"))
     )
-    (node,) = [one for one in (chain.nodes or {}).values() if one.type == "splitter"]
-    assert [(one.weight, one.next_node) for one in node.splits or ()] == [
+    (node,) = [node for node in (chain.nodes or {}).values() if node.type == "splitter"]
+    assert [(split.weight, split.next_node) for split in node.splits or ()] == [
         (15.0, "resolver:x.default.dc1"),
         (45.0, "resolver:y.default.dc1"),
         (40.0, "resolver:b.default.dc1"),
@@ -98,7 +98,7 @@ def test_routes_and_the_one_for_all_that_is_left() -> None:
     route = {"Match": {"HTTP": {"PathExact": "/a"}}, "Destination": {"Service": "a"}}
     chain = compiled(HTTP, {"Kind": "service-router", "Name": "main", "Routes": [route]})
     node = (chain.nodes or {})[chain.start_node]
-    assert [one.next_node for one in node.routes or ()] == [
+    assert [route.next_node for route in node.routes or ()] == [
         "resolver:a.default.dc1",
         "resolver:main.default.dc1",
     ]
@@ -142,7 +142,7 @@ def test_failover_to_other_datacenters_but_not_to_itself() -> None:
          'service "main" has an external SNI set; cannot define failover for external services'),
     ],
 )  # fmt: skip
-def test_what_makes_no_chain(entries: list[dict[str, Any]], text: str) -> None:
+def test_invalid_chains_are_refused(entries: list[dict[str, Any]], text: str) -> None:
     with pytest.raises(ChainError) as caught:
         compiled(*entries)
     assert str(caught.value) == text
@@ -159,7 +159,7 @@ def test_splits_that_multiply_without_end_are_refused() -> None:
 
 
 def test_large_chains_are_compiled_and_larger_ones_refused() -> None:
-    """Who may write some services can have them lead to a million others; anybody may ask for the chain."""
+    """A few writable services can lead to a million others, and anybody may request the chain."""
 
     def entries(services: int) -> list[dict[str, Any]]:
         routes = [{"Destination": {"Service": f"s{n}"}} for n in range(services)]
@@ -199,9 +199,9 @@ def test_overrides_show_in_the_hash() -> None:
     assert unchanged.customization_hash == ""
 
 
-def test_the_answer_survives_the_wire() -> None:
-    answer = DiscoveryChainResponse(chain=compiled(HTTP, splitter("main", (100, "a"))), index=5)
-    assert decode(encode(answer), DiscoveryChainResponse) == answer
+def test_the_response_survives_the_wire() -> None:
+    response = DiscoveryChainResponse(chain=compiled(HTTP, splitter("main", (100, "a"))), index=5)
+    assert decode(encode(response), DiscoveryChainResponse) == response
 
 
 def test_splits_are_counted_before_they_are_multiplied(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,15 +44,15 @@ def test_precedence_with_wildcard_namespaces() -> None:
 
 def test_order_and_matches() -> None:
     ranks = Ranked([ixn("*", "*"), ixn("b", "db"), ixn("*", "db"), ixn("a", "db"), ixn("a", "*")])
-    names = [(one.source_name, one.destination_name) for one in ranks.all]
+    names = [(intention.source_name, intention.destination_name) for intention in ranks.all]
     assert names == [("a", "db"), ("b", "db"), ("*", "db"), ("a", "*"), ("*", "*")]
     found = ranks.matching("destination", IntentionMatchEntry("default", "db"))
     assert found == ranks.all
     found = ranks.matching("source", IntentionMatchEntry("default", "a"))
-    assert [one.destination_name for one in found] == ["db", "db", "*", "*"]
+    assert [intention.destination_name for intention in found] == ["db", "db", "*", "*"]
     assert ranks.matching("source", IntentionMatchEntry("other", "a")) == []
     found = ranks.matching("source", IntentionMatchEntry("default", "*"))
-    assert {one.source_name for one in found} == {"*"}
+    assert {intention.source_name for intention in found} == {"*"}
 
 
 def test_decisions() -> None:
@@ -63,7 +63,7 @@ def test_decisions() -> None:
 
 
 @pytest.mark.parametrize(
-    ("one", "problem"),
+    ("intention", "problem"),
     [
         (ixn("", "b"), "SourceName must be set"),
         (ixn("a*", "b"), "SourceName: wildcard character '*' cannot be used with partial values"),
@@ -76,28 +76,33 @@ def test_decisions() -> None:
          'Meta value for key "k" exceeds maximum length 512'),
     ],
 )  # fmt: skip
-def test_what_must_not_be_written(one: Intention, problem: str) -> None:
+def test_invalid_writes_are_refused(intention: Intention, problem: str) -> None:
     with pytest.raises(InvalidIntentionError) as caught:
-        validate(one)
+        validate(intention)
     assert str(caught.value) == f"1 error occurred:\n\t* {problem}\n\n"
     validate(ixn("a", "*", "deny"))
 
 
 def test_the_hash_is_of_the_contents() -> None:
-    one = with_hash(replace(ixn("a", "b"), id="x", meta={"b": "2", "a": "1"}))
-    assert len(one.hash) == 32
-    assert with_hash(replace(one, meta={"a": "1", "b": "2"}, modify_index=9)).hash == one.hash
-    assert with_hash(one.updated(5)).hash == one.hash
+    intention = with_hash(replace(ixn("a", "b"), id="x", meta={"b": "2", "a": "1"}))
+    assert len(intention.hash) == 32
+    assert (
+        with_hash(replace(intention, meta={"a": "1", "b": "2"}, modify_index=9)).hash
+        == intention.hash
+    )
+    assert with_hash(intention.updated(5)).hash == intention.hash
     for change in ({"action": "deny"}, {"id": "y"}, {"meta": {"a": "1"}}, {"description": "d"}):
-        assert with_hash(replace(one, **change)).hash != one.hash
+        assert with_hash(replace(intention, **change)).hash != intention.hash
 
 
 def test_times_and_the_wire() -> None:
-    one = with_hash(ixn("a", "b").created(1_700_000_000_000_000_000).updated(1_800_000_000 * 10**9))
-    again = decode(encode(one), Intention)
+    intention = with_hash(
+        ixn("a", "b").created(1_700_000_000_000_000_000).updated(1_800_000_000 * 10**9)
+    )
+    again = decode(encode(intention), Intention)
     assert again.created_at_ns == 1_700_000_000_000_000_000
     assert again.updated_at_ns == 1_800_000_000 * 10**9
-    assert again.hash == one.hash
+    assert again.hash == intention.hash
 
 
 class Limited(AllowAll):

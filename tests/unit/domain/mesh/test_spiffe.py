@@ -57,7 +57,7 @@ def test_an_id_that_would_be_written_as_another_one_is_noticed() -> None:
     assert not spiffe.reads_back(AgentId(TRUST.host, "dc1/id/a", "b"))
 
 
-def test_who_signs_for_whom() -> None:
+def test_a_signer_signs_only_for_its_trust_domain() -> None:
     assert TRUST.can_sign(TRUST)
     assert TRUST.can_sign(SpiffeServiceId(TRUST.host.upper(), "defAUlt", "dc1", "WEB"))
     assert not TRUST.can_sign(SpiffeServiceId("other.consul", "default", "dc1", "web"))

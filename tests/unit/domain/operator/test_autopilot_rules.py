@@ -26,7 +26,7 @@ GOOD = ap.ServerHealth(id="a", serf_status=1, last_contact_ns=0, last_term=3, la
         ({"last_index": 749}, False),
     ],
 )
-def test_who_is_healthy(change: dict[str, int], healthy: bool) -> None:
+def test_the_health_of_servers_is_evaluated(change: dict[str, int], healthy: bool) -> None:
     assert ap.is_healthy(replace(GOOD, **change), 3, 1000, DEFAULT_AUTOPILOT) is healthy
 
 
@@ -55,7 +55,9 @@ def test_stability_is_counted_from_the_last_change() -> None:
         ("+++", "-", 1, False),
     ],
 )
-def test_how_many_can_be_spared(voters: str, nonvoters: str, tolerance: int, healthy: bool) -> None:
+def test_only_a_limited_number_of_servers_can_be_spared(
+    voters: str, nonvoters: str, tolerance: int, healthy: bool
+) -> None:
     rows = [replace(GOOD, healthy=c == "+", voter=True) for c in voters]
     rows += [replace(GOOD, healthy=c == "+") for c in nonvoters]
     found = ap.summary(rows)
@@ -80,6 +82,6 @@ def test_how_many_can_be_spared(voters: str, nonvoters: str, tolerance: int, hea
 def test_never_so_many_dead_servers_that_the_quorum_goes(
     voters: int, dead: int, minimum: int, allowed: bool
 ) -> None:
-    may, why = ap.may_remove(voters, dead, minimum)
-    assert may is allowed
+    may_remove, why = ap.may_remove(voters, dead, minimum)
+    assert may_remove is allowed
     assert why.startswith("allowed" if allowed else "denied")

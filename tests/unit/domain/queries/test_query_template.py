@@ -87,7 +87,7 @@ def test_empty_tags_are_removed_if_wanted() -> None:
         ("${name.full", "Bad format"),
     ],
 )
-def test_what_consul_refuses_too(text: str, problem: str) -> None:
+def test_templates_that_consul_refuses_are_refused(text: str, problem: str) -> None:
     with pytest.raises(TemplateError, match=problem):
         template(ServiceQuery(service=text))
 
@@ -95,7 +95,7 @@ def test_what_consul_refuses_too(text: str, problem: str) -> None:
 @pytest.mark.parametrize(
     "text", ["${1 + 2}", "${match(1 + 1)}", '${true ? "a" : "b"}', '${"${1}"}']
 )
-def test_what_only_consul_takes(text: str) -> None:
+def test_some_templates_are_accepted_only_by_consul(text: str) -> None:
     with pytest.raises(UnsupportedTemplate, match="not supported"):
         template(ServiceQuery(service=text))
 

@@ -168,7 +168,7 @@ async def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
             await agents.stop(node)
 
 
-async def test_a_renewal_keeps_the_name_and_the_old_key_ends_when_the_new_one_is_used(
+async def test_a_renewal_keeps_the_name_and_the_old_key_expires_when_the_new_one_is_used(
     agents: Agents,
 ) -> None:
     first = signed_by(agents.root, WEB)
@@ -246,7 +246,7 @@ async def test_a_rotation_waits_for_an_agent_that_catches_up_after_it_was_skippe
     assert agents.bundle("web") == agents.state().trust.bundle
 
 
-async def test_a_rotation_ends_open_connections_of_old_certificates(agents: Agents) -> None:
+async def test_a_rotation_closes_open_connections_of_old_certificates(agents: Agents) -> None:
     agents.enrol("thief")
     pool = ConnectionPool(DirectDialer(TlsContexts(agents.tls("thief"))), Metrics())
     server = agents.cores["dc1"].router.servers("dc1")[0].destination

@@ -132,7 +132,7 @@ async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
         assert not fed.servers["dc1"].store.metadata.has_records()
 
 
-async def test_what_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_path: Path) -> None:
+async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as fed:
         revoked = await fed.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken())
         await fed.write("dc1", "changed")

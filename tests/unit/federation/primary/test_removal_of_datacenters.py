@@ -144,7 +144,7 @@ async def test_the_record_alone_revokes_all_access_until_a_new_invitation(cluste
         (("server.dc3.example",), set()),
     ],
 )
-def test_the_most_specific_name_tells_the_datacenter(
+def test_the_most_specific_name_determines_the_datacenter(
     names: tuple[str, ...], expected: set[str]
 ) -> None:
     assert datacenters_of(PeerInfo(("10.0.0.1", 1), names), "consul.") == expected

@@ -53,7 +53,7 @@ class FakeServer:
     remote: IndexedFederationStates = field(default_factory=IndexedFederationStates)
     error: Exception | None = None
     apply_error: Exception | None = None
-    asked: list[int] = field(default_factory=list)
+    requests: list[int] = field(default_factory=list)
     applied: list[tuple[str, str]] = field(default_factory=list)
     sent: list[FederationStateRequest] = field(default_factory=list)
     known: set[str] = field(default_factory=set)
@@ -84,7 +84,7 @@ class FakeServer:
         self.sent.append(request)
 
     async def fetch_from_primary(self, min_index: int) -> IndexedFederationStates:
-        self.asked.append(min_index)
+        self.requests.append(min_index)
         if self.error is not None:
             raise self.error
         if min_index == self.remote.index:
@@ -178,64 +178,64 @@ async def replicating(
     """Run the loop beside `test`."""
     locator = GatewayLocator("dc2", "dc1", random.Random(1))
     locator.set_leader(True)
-    it = federation_state_replicator(server, locator, Metrics(), lambda: 1234.0, QUICK)
-    it.locator = locator  # type: ignore[attr-defined]
-    task = asyncio.create_task(it.run())
+    routine = federation_state_replicator(server, locator, Metrics(), lambda: 1234.0, QUICK)
+    routine.locator = locator  # type: ignore[attr-defined]
+    task = asyncio.create_task(routine.run())
     try:
-        yield it
+        yield routine
     finally:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-    assert not it.status.running
+    assert not routine.status.running
 
 
 async def test_upserts_deletions_and_the_index() -> None:
     server = FakeServer(own={"dc9": state("dc9")})
-    async with replicating(server) as it:
+    async with replicating(server) as routine:
         server.primary_has(5, state("dc1", gateway_node(LOCAL), index=5), state("dc2", index=3))
-        await until(lambda: it.status.remote_index == 5)
+        await until(lambda: routine.status.remote_index == 5)
         assert server.applied == [("upsert", "dc1"), ("upsert", "dc2"), ("delete", "dc9")]
         assert server.own["dc1"].primary_modify_index == 5
-        assert it.status.running
-        assert (it.status.last_success, it.status.lag) == (1234.0, 0)
+        assert routine.status.running
+        assert (routine.status.last_success, routine.status.lag) == (1234.0, 0)
         server.applied.clear()
         server.primary_has(8, state("dc1", gateway_node(LOCAL), index=8))
-        await until(lambda: it.status.remote_index == 8)
+        await until(lambda: routine.status.remote_index == 8)
         assert server.applied == [("upsert", "dc1"), ("delete", "dc2")]
-        assert server.asked[:2] == [0, 5]
+        assert server.requests[:2] == [0, 5]
 
 
 async def test_an_index_that_moves_backwards_forces_a_full_sync() -> None:
     server = FakeServer()
-    async with replicating(server) as it:
+    async with replicating(server) as routine:
         server.primary_has(50, state("dc1", gateway_node(LOCAL), index=50))
-        await until(lambda: it.status.remote_index == 50)
+        await until(lambda: routine.status.remote_index == 50)
         server.primary_has(4, state("dc1", index=3), state("dc3", index=4))
-        await until(lambda: it.status.remote_index == 4)
+        await until(lambda: routine.status.remote_index == 4)
         assert sorted(server.own) == ["dc1", "dc3"]
         assert server.own["dc1"].mesh_gateways == []
 
 
 async def test_failures_count_and_reach_the_locator() -> None:
     server = FakeServer(error=ProconsulError("no way"))
-    async with replicating(server) as it:
-        locator: GatewayLocator = it.locator  # type: ignore[attr-defined]
+    async with replicating(server) as routine:
+        locator: GatewayLocator = routine.locator  # type: ignore[attr-defined]
         locator.update([], [gateway_node(LOCAL)])
-        await until(lambda: it.status.failures_in_a_row >= 3)
-        assert it.status.last_error == "no way"
-        assert it.status.last_failure == 1234.0
+        await until(lambda: routine.status.failures_in_a_row >= 3)
+        assert routine.status.last_error == "no way"
+        assert routine.status.last_failure == 1234.0
         assert not locator.in_normal_state, "three failures: past the local gateways"
         server.error = None
         server.primary_has(2, state("dc1", index=2))
-        await until(lambda: it.status.last_success)
+        await until(lambda: routine.status.last_success)
         assert locator.in_normal_state
-        assert (it.status.failures_in_a_row, it.status.last_error) == (0, "")
-        assert it.status.failures >= 3
+        assert (routine.status.failures_in_a_row, routine.status.last_error) == (0, "")
+        assert routine.status.failures >= 3
 
 
 @pytest.mark.parametrize(
-    ("reason", "said"),
+    ("reason", "message"),
     [
         ("ACL not found", "ACL not found (the primary does not know acl.tokens.replication)"),
         (
@@ -246,24 +246,24 @@ async def test_failures_count_and_reach_the_locator() -> None:
     ],
 )
 async def test_a_failure_is_logged_once_and_names_the_token(
-    reason: str, said: str, caplog: pytest.LogCaptureFixture
+    reason: str, message: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     server = FakeServer(error=ProconsulError(reason))
-    async with replicating(server) as it:
-        await until(lambda: it.status.failures_in_a_row >= 3)
-    told = [text for text in caplog.messages if text.startswith("replication error")]
-    assert told == [f"replication error (will retry if still leader): {said}"]
+    async with replicating(server) as routine:
+        await until(lambda: routine.status.failures_in_a_row >= 3)
+    reported = [text for text in caplog.messages if text.startswith("replication error")]
+    assert reported == [f"replication error (will retry if still leader): {message}"]
 
 
 async def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
     server = FakeServer(apply_error=ProconsulError("not leader"))
-    async with replicating(server) as it:
-        locator: GatewayLocator = it.locator  # type: ignore[attr-defined]
+    async with replicating(server) as routine:
+        locator: GatewayLocator = routine.locator  # type: ignore[attr-defined]
         locator.update([], [gateway_node(LOCAL)])
         server.primary_has(2, state("dc1", index=2))
-        await until(lambda: it.status.failures_in_a_row >= 5)
+        await until(lambda: routine.status.failures_in_a_row >= 5)
         assert locator.in_normal_state
-        assert it.status.lag == 1
+        assert routine.status.lag == 1
         server.apply_error = None
         await until(lambda: "dc1" in server.own)
 
@@ -285,8 +285,8 @@ def test_order_and_outputs_of_checks_are_no_change() -> None:
 async def publishing(
     server: FakeServer,
 ) -> AsyncIterator[None]:
-    it = FederationStateAntiEntropy(server, lambda: 1_700_000_000_000_000_000)
-    task = asyncio.create_task(it.run())
+    routine = FederationStateAntiEntropy(server, lambda: 1_700_000_000_000_000_000)
+    task = asyncio.create_task(routine.run())
     try:
         yield
     finally:
@@ -352,7 +352,7 @@ async def test_pruning_drops_datacenters_that_left() -> None:
     assert sorted(server.own) == ["dc1", "dc2"], "kept, tried again next time"
 
 
-async def test_pace_of_rounds() -> None:
+async def test_rounds_are_throttled() -> None:
     loop = asyncio.get_running_loop()
     limiter = RateLimiter(50.0, 3)
     started = loop.time()

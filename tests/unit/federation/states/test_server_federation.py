@@ -52,8 +52,8 @@ async def test_the_leaders_federation_loops_see_their_server() -> None:
         await port.apply_locally(_upsert("dc2"))
         await waiting
         await port.apply_in_primary(_upsert("dc3"))
-        answer = await port.fetch_from_primary(0)
-        assert [s.datacenter for s in answer.states or ()] == ["dc2", "dc3"]
+        response = await port.fetch_from_primary(0)
+        assert [s.datacenter for s in response.states or ()] == ["dc2", "dc3"]
 
         waiting = loop.create_task(port.wait_for_change(port.local_gateways, 10.0))
         await asyncio.sleep(0)

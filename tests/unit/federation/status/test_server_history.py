@@ -33,9 +33,9 @@ async def timeline(running: Federation, token: str = MASTER) -> Timeline:
     return await collect(ProbeClient(running.servers["dc1"].call, token, "dc1"))
 
 
-async def last_known(running: Federation, asked: str, token: str = MASTER) -> h.LastKnown:
+async def last_known(running: Federation, requested: str, token: str = MASTER) -> h.LastKnown:
     request = h.LastKnownRequest(token=token, about="dc3")
-    return await running.servers[asked].call(methods.FEDERATION_LAST_KNOWN, request)
+    return await running.servers[requested].call(methods.FEDERATION_LAST_KNOWN, request)
 
 
 async def token_for(running: Federation, name: str, rules: str, *places: str, **fields: Any) -> str:

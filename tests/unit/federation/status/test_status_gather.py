@@ -1,4 +1,4 @@
-"""Reports over real TLS on loopback: what fails where, told apart."""
+"""Reports over real TLS on loopback: what fails where, distinguished."""
 
 from __future__ import annotations
 
@@ -179,7 +179,7 @@ def authority(tmp_path: Path) -> TestAuthority:
 
 
 @pytest.fixture(autouse=True)
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow machine must not look like a broken gateway."""
     monkeypatch.setattr(status_probe, "PROBE_S", 30.0)
     monkeypatch.setattr("proconsul.federation.transport.dialer.ATTEMPT_S_MAX", 30.0)
@@ -339,7 +339,7 @@ async def test_remote_gateway_refuses(authority: TestAuthority) -> None:
 
 @pytest.mark.usefixtures("quick")
 async def test_remote_servers_hang(authority: TestAuthority) -> None:
-    """Their gateway accepts connections, which then get no answer."""
+    """Their gateway accepts connections, which then get no response."""
     async with world(authority) as w:
         w.remote.swallow = True
         row = await w.row()
@@ -458,7 +458,7 @@ async def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_i
         assert causes == [expected] * 3
 
 
-async def test_a_gateway_that_answers_although_its_check_fails(authority: TestAuthority) -> None:
+async def test_a_gateway_that_responds_although_its_check_fails(authority: TestAuthority) -> None:
     async with world(authority) as w:
         sick = gateway_node(w.local_at, status="critical", output="dead")
         w.looker.locals_ = [sick]

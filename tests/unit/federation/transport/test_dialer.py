@@ -58,12 +58,12 @@ class Net:
     def __init__(self, **behaviour: Callable[[], Awaitable[Stream]]) -> None:
         self.behaviour = behaviour
         self.tried: list[Address] = []
-        self.asked: list[tuple[str, str]] = []
+        self.requests: list[tuple[str, str]] = []
         self.cancelled: list[Address] = []
 
     async def connect(self, gateway: Address, name: str, alpn: str, deadline: float) -> Stream:
         self.tried.append(gateway)
-        self.asked.append((name, alpn))
+        self.requests.append((name, alpn))
         try:
             return await self.behaviour[f"g{gateway[0][-1]}"]()
         except asyncio.CancelledError:
@@ -129,7 +129,7 @@ async def test_names_and_protocol_are_those_of_the_destination() -> None:
     assert await dialer.dial(TO, Purpose.WAN_GOSSIP_PACKET, soon()) is stream
     any_server = Destination("dc2", "*", ("192.0.2.2", 8302))
     await dialer.dial(any_server, Purpose.RPC_MULTI, soon())
-    assert net.asked == [
+    assert net.requests == [
         ("s1.server.dc2.consul", "consul/wan-gossip/packet"),
         ("server.dc2.consul", "consul/rpc-multi"),
     ]
@@ -242,7 +242,7 @@ async def test_a_cancelled_dial_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.virtual_time(deadline_s=20)
-async def test_the_failure_that_got_furthest_is_told_with_all_others() -> None:
+async def test_the_failure_that_got_furthest_is_reported_with_all_others() -> None:
     net = Net(
         g1=fails(DialStage.DIAL, "refused"),
         g2=fails(DialStage.TLS, "bad"),

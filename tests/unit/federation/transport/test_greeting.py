@@ -27,7 +27,7 @@ class Joins:
         return 1
 
 
-async def test_each_is_greeted_once_and_a_failure_does_not_end_it() -> None:
+async def test_each_is_greeted_once_and_a_failure_does_not_stop_it() -> None:
     joins = Joins()
     greeter = Greeter(joins)
     for name in ("s1", "s2", "s1", "s3"):

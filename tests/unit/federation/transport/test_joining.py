@@ -57,7 +57,7 @@ def test_server_names() -> None:
 # -- flood ---------------------------------------------------------------------------------------
 
 
-def test_what_the_wan_pool_lacks() -> None:
+def test_datacenters_that_the_wan_pool_lacks_are_found() -> None:
     lan = [LanServer("s1", ("10.0.0.1", 8302)), LanServer("s2", ("2001:db8::2", 8302))]
     assert missing(lan, {"s1.dc1", "s2.dc2"}, "dc1") == ["s2.dc1/[2001:db8::2]:8302"]
     assert missing(lan, set(), "dc1")[0] == "s1.dc1/10.0.0.1:8302"
@@ -248,12 +248,12 @@ async def refreshing(
 ) -> AsyncIterator[tuple[PrimaryGatewayRefresher, GatewayLocator, dict[str, bool]]]:
     locator = GatewayLocator("dc2", "dc1", random.Random(1))
     flags = {"needs_help": False}
-    it = PrimaryGatewayRefresher(
+    refresher = PrimaryGatewayRefresher(
         ["gw.example"], resolver, locator, interval_s, lambda: flags["needs_help"]
     )
-    task = asyncio.create_task(it.run())
+    task = asyncio.create_task(refresher.run())
     try:
-        yield it, locator, flags
+        yield refresher, locator, flags
     finally:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -286,13 +286,13 @@ async def test_gateways_replaced_together_are_found_whenever_the_normal_state_is
 
 async def test_reloaded_entries_are_used_immediately() -> None:
     resolver = FakeResolver({"gw.example": [("192.0.2.1", 1)], "other.example": [("192.0.2.2", 2)]})
-    async with refreshing(resolver, interval_s=60.0) as (it, locator, _):
+    async with refreshing(resolver, interval_s=60.0) as (refresher, locator, _):
         await until(lambda: addresses_of(locator) == [("192.0.2.1", 1)])
-        it.reload(["other.example"])
+        refresher.reload(["other.example"])
         await until(lambda: addresses_of(locator) == [("192.0.2.2", 2)])
-        it.reload([])
+        refresher.reload([])
         await until(lambda: addresses_of(locator) == [])
-        it.reload(["gw.example"])
+        refresher.reload(["gw.example"])
         await until(lambda: addresses_of(locator) == [("192.0.2.1", 1)])
 
 

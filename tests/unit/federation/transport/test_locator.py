@@ -56,125 +56,131 @@ def test_wan_addresses_fall_back_to_the_nodes_own() -> None:
 
 
 def test_first_state_configured_addresses_alone() -> None:
-    it = locator()
-    assert it.candidates("dc1", 0) == []
-    assert "no mesh gateway is known" in it.describe()
-    it.set_fallback([FALLBACK, FALLBACK])
-    assert it.candidates("dc1", 0) == [Gateway(FALLBACK, GatewaySource.CONFIGURED)]
-    assert it.candidates("dc3", 0) == [], "other datacenters are reached by local gateways only"
-    assert not it.in_normal_state
+    gateway_locator = locator()
+    assert gateway_locator.candidates("dc1", 0) == []
+    assert "no mesh gateway is known" in gateway_locator.describe()
+    gateway_locator.set_fallback([FALLBACK, FALLBACK])
+    assert gateway_locator.candidates("dc1", 0) == [Gateway(FALLBACK, GatewaySource.CONFIGURED)]
+    assert gateway_locator.candidates("dc3", 0) == [], (
+        "other datacenters are reached by local gateways only"
+    )
+    assert not gateway_locator.in_normal_state
 
 
 def test_second_state_replicated_addresses_and_configured_ones() -> None:
-    it = locator()
-    it.set_fallback([FALLBACK, WAN])
-    it.update(primary_state())
-    assert {(g.address, g.source) for g in it.known("dc1")} == {
+    gateway_locator = locator()
+    gateway_locator.set_fallback([FALLBACK, WAN])
+    gateway_locator.update(primary_state())
+    assert {(g.address, g.source) for g in gateway_locator.known("dc1")} == {
         (WAN, GatewaySource.REPLICATED),
         (FALLBACK, GatewaySource.CONFIGURED),
     }
-    assert not it.in_normal_state
+    assert not gateway_locator.in_normal_state
 
 
 def test_third_state_local_gateways_first() -> None:
-    it = locator()
-    it.set_fallback([FALLBACK])
-    it.update(primary_state(), [gateway_node(LOCAL)])
-    assert it.candidates("dc1", 0)[0] == Gateway(LOCAL, GatewaySource.CATALOG)
-    assert it.candidates("dc3", 0) == [Gateway(LOCAL, GatewaySource.CATALOG)]
-    assert it.in_normal_state
-    assert "local mesh gateways" in it.describe()
+    gateway_locator = locator()
+    gateway_locator.set_fallback([FALLBACK])
+    gateway_locator.update(primary_state(), [gateway_node(LOCAL)])
+    assert gateway_locator.candidates("dc1", 0)[0] == Gateway(LOCAL, GatewaySource.CATALOG)
+    assert gateway_locator.candidates("dc3", 0) == [Gateway(LOCAL, GatewaySource.CATALOG)]
+    assert gateway_locator.in_normal_state
+    assert "local mesh gateways" in gateway_locator.describe()
 
 
 def test_a_restarted_server_starts_with_stored_states() -> None:
-    it = locator()
-    it.update([*primary_state(), state("dc2", gateway_node(LOCAL))])
-    assert it.in_normal_state
-    assert it.candidates("dc1", 0)[0].source is GatewaySource.CATALOG
+    gateway_locator = locator()
+    gateway_locator.update([*primary_state(), state("dc2", gateway_node(LOCAL))])
+    assert gateway_locator.in_normal_state
+    assert gateway_locator.candidates("dc1", 0)[0].source is GatewaySource.CATALOG
 
 
 def test_the_catalog_is_preferred_to_our_own_federation_state() -> None:
-    it = locator()
-    it.update([state("dc2", gateway_node(("10.2.0.9", 1)))], [gateway_node(LOCAL)])
-    assert [g.address for g in it.candidates("dc3", 0)] == [LOCAL]
+    gateway_locator = locator()
+    gateway_locator.update([state("dc2", gateway_node(("10.2.0.9", 1)))], [gateway_node(LOCAL)])
+    assert [g.address for g in gateway_locator.candidates("dc3", 0)] == [LOCAL]
 
 
 def test_a_leader_bypasses_local_gateways_after_three_failures() -> None:
-    it = locator()
-    it.set_fallback([FALLBACK])
-    it.update(primary_state(), [gateway_node(LOCAL)])
-    it.set_leader(True)
+    gateway_locator = locator()
+    gateway_locator.set_fallback([FALLBACK])
+    gateway_locator.update(primary_state(), [gateway_node(LOCAL)])
+    gateway_locator.set_leader(True)
     for _ in range(REPLICATION_FAILURES_BEFORE_BYPASS - 1):
-        it.replication_failed()
-    assert it.in_normal_state
-    it.replication_failed()
-    assert not it.in_normal_state
-    assert sources(it.candidates("dc1", 0))[-1] is GatewaySource.CATALOG, "not forgotten, but last"
-    assert set(sources(it.candidates("dc1", 0))) == set(GatewaySource)
-    assert it.candidates("dc3", 0) == [Gateway(LOCAL)]
-    assert "failed 3 times" in it.describe()
-    it.replication_succeeded()
-    assert it.in_normal_state
+        gateway_locator.replication_failed()
+    assert gateway_locator.in_normal_state
+    gateway_locator.replication_failed()
+    assert not gateway_locator.in_normal_state
+    assert sources(gateway_locator.candidates("dc1", 0))[-1] is GatewaySource.CATALOG, (
+        "not forgotten, but last"
+    )
+    assert set(sources(gateway_locator.candidates("dc1", 0))) == set(GatewaySource)
+    assert gateway_locator.candidates("dc3", 0) == [Gateway(LOCAL)]
+    assert "failed 3 times" in gateway_locator.describe()
+    gateway_locator.replication_succeeded()
+    assert gateway_locator.in_normal_state
 
 
 def test_followers_stay_with_local_gateways() -> None:
-    it = locator()
-    it.update(primary_state(), [gateway_node(LOCAL)])
+    gateway_locator = locator()
+    gateway_locator.update(primary_state(), [gateway_node(LOCAL)])
     for _ in range(10):
-        it.replication_failed()
-    assert it.in_normal_state
-    it.set_leader(True)
-    assert it.in_normal_state, "failures before the election do not count"
+        gateway_locator.replication_failed()
+    assert gateway_locator.in_normal_state
+    gateway_locator.set_leader(True)
+    assert gateway_locator.in_normal_state, "failures before the election do not count"
 
 
 def test_in_the_primary_everything_goes_by_local_gateways() -> None:
-    it = locator("dc1")
-    it.set_fallback([FALLBACK])
-    it.update([*primary_state(), state("dc2", gateway_node(LOCAL))], [gateway_node(LOCAL)])
-    assert it.candidates("dc2", 0) == [Gateway(LOCAL)]
-    assert it.candidates("dc1", 0) == [Gateway(LOCAL)]
-    assert it.in_normal_state
+    gateway_locator = locator("dc1")
+    gateway_locator.set_fallback([FALLBACK])
+    gateway_locator.update(
+        [*primary_state(), state("dc2", gateway_node(LOCAL))], [gateway_node(LOCAL)]
+    )
+    assert gateway_locator.candidates("dc2", 0) == [Gateway(LOCAL)]
+    assert gateway_locator.candidates("dc1", 0) == [Gateway(LOCAL)]
+    assert gateway_locator.in_normal_state
 
 
 def test_failed_gateways_are_tried_last_until_they_work_or_time_passes() -> None:
-    it = locator()
+    gateway_locator = locator()
     nodes = [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(4)]
-    it.update([], nodes)
+    gateway_locator.update([], nodes)
     one, two, *_ = (Gateway((f"10.2.0.{i}", 1)) for i in range(4))
-    it.failed(one, "dc3", 100.0, "refused")
-    it.failed(two, "dc3", 101.0, "refused")
-    assert it.candidates("dc3", 102.0)[-2:] == [one, two], "longest ago first"
-    assert it.is_failed(one, "dc3", 102.0)
-    assert not it.is_failed(one, "dc4", 102.0), "towards that datacenter only"
-    it.worked(one, "dc3")
-    assert it.candidates("dc3", 102.0)[-1] == two
-    assert not it.is_failed(two, "dc3", 101.0 + FAILURE_MEMORY_S)
+    gateway_locator.failed(one, "dc3", 100.0, "refused")
+    gateway_locator.failed(two, "dc3", 101.0, "refused")
+    assert gateway_locator.candidates("dc3", 102.0)[-2:] == [one, two], "longest ago first"
+    assert gateway_locator.is_failed(one, "dc3", 102.0)
+    assert not gateway_locator.is_failed(one, "dc4", 102.0), "towards that datacenter only"
+    gateway_locator.worked(one, "dc3")
+    assert gateway_locator.candidates("dc3", 102.0)[-1] == two
+    assert not gateway_locator.is_failed(two, "dc3", 101.0 + FAILURE_MEMORY_S)
 
 
 def test_equals_are_drawn_at_random() -> None:
-    it = locator()
-    it.update([], [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(3)])
-    assert len({it.candidates("dc3", 0)[0] for _ in range(100)}) == 3
+    gateway_locator = locator()
+    gateway_locator.update([], [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(3)])
+    assert len({gateway_locator.candidates("dc3", 0)[0] for _ in range(100)}) == 3
 
 
-def test_every_change_is_told_and_nothing_else() -> None:
-    it = locator()
-    told: list[int] = []
-    it.on_change(lambda: told.append(1))
-    it.set_fallback([FALLBACK])
-    it.set_fallback([FALLBACK])
-    assert len(told) == 1, "a secondary without local gateways waits for exactly this"
-    it.update(primary_state(), [gateway_node(LOCAL)])
-    it.update(primary_state(), [gateway_node(LOCAL)])
-    assert len(told) == 2
+def test_every_change_is_reported_and_nothing_else() -> None:
+    gateway_locator = locator()
+    reported: list[int] = []
+    gateway_locator.on_change(lambda: reported.append(1))
+    gateway_locator.set_fallback([FALLBACK])
+    gateway_locator.set_fallback([FALLBACK])
+    assert len(reported) == 1, "a secondary without local gateways waits for exactly this"
+    gateway_locator.update(primary_state(), [gateway_node(LOCAL)])
+    gateway_locator.update(primary_state(), [gateway_node(LOCAL)])
+    assert len(reported) == 2
 
 
 def test_decisions_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    it = locator()
+    gateway_locator = locator()
     with caplog.at_level(logging.INFO, "proconsul.gateway_locator"):
         for _ in range(3):
-            it.update(primary_state(), [gateway_node(LOCAL)])
-            it.replication_succeeded()
+            gateway_locator.update(primary_state(), [gateway_node(LOCAL)])
+            gateway_locator.replication_succeeded()
     reasons = [r for r in caplog.messages if "through our local mesh gateways" in r]
     assert len(reasons) == 1
 
@@ -202,31 +208,35 @@ _STEPS = st.lists(
 @given(_STEPS, st.sampled_from(["dc1", "dc3"]))
 def test_candidates_are_always_exactly_the_known_gateways(steps: list, target: str) -> None:  # type: ignore[type-arg]
     """No gateway is lost or doubled, and failed ones are behind the others."""
-    it = locator()
+    gateway_locator = locator()
     local: list = []  # type: ignore[type-arg]
     primary: list = []  # type: ignore[type-arg]
     for now, (kind, value) in enumerate(steps, 1):
         match kind:
             case "fallback":
-                it.set_fallback(value)
+                gateway_locator.set_fallback(value)
             case "local":
                 local = [gateway_node(a) for a in value]
             case "primary":
                 primary = [state("dc1", *(gateway_node(("10.9.9.9", 1), a) for a in value))]
             case "leader":
-                it.set_leader(value)
+                gateway_locator.set_leader(value)
             case "replicated":
-                (it.replication_succeeded if value else it.replication_failed)()
+                (
+                    gateway_locator.replication_succeeded
+                    if value
+                    else gateway_locator.replication_failed
+                )()
             case _:
-                for gateway in it.candidates(target, now)[:1]:
-                    (it.worked if value else it.failed)(
+                for gateway in gateway_locator.candidates(target, now)[:1]:
+                    (gateway_locator.worked if value else gateway_locator.failed)(
                         gateway, target, *(() if value else (float(now), "refused"))
                     )
-        it.update(primary, local)
-        found = it.candidates(target, now)
-        assert sorted(found, key=str) == sorted(it.known(target), key=str)
+        gateway_locator.update(primary, local)
+        found = gateway_locator.candidates(target, now)
+        assert sorted(found, key=str) == sorted(gateway_locator.known(target), key=str)
         assert len({(g.address, g.source) for g in found}) == len(found)
-        failed = [it.is_failed(g, target, now) for g in found]
+        failed = [gateway_locator.is_failed(g, target, now) for g in found]
         assert failed == sorted(failed)
         if target != "dc1":
             assert all(g.source is GatewaySource.CATALOG for g in found)

@@ -31,13 +31,13 @@ def test_only_who_spoke_directly_is_answered_so() -> None:
     assert not decide("dc2")
 
 
-def test_who_has_gateways_is_reached_through_them_whatever_else_it_does() -> None:
+def test_a_datacenter_with_gateways_is_reached_through_them_whatever_else_it_does() -> None:
     decide = routed("dc2")
     decide.heard("192.0.2.2")
     assert not decide("dc2")
 
 
-def test_who_is_heard_before_it_is_a_member_counts_once_it_is() -> None:
+def test_a_server_that_is_heard_before_it_is_a_member_counts_once_it_is() -> None:
     decide = routed()
     decide.heard("192.0.2.3")
     assert not decide("dc4")

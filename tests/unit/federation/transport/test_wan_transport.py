@@ -66,14 +66,14 @@ async def started_transport() -> AsyncIterator[Fixture]:
     network, dialer, metrics = MemoryNetwork(), FakeDialer(), Metrics()
     recovered: list[str] = []
     transport = WanTransport(MemoryTransport(network), "dc1", dialer, metrics, recovered.append)
-    it = Fixture(transport, dialer, network, metrics, recovered=recovered)
+    wan = Fixture(transport, dialer, network, metrics, recovered=recovered)
 
     async def on_stream(stream: Stream) -> None:
-        it.streams.append(stream)
+        wan.streams.append(stream)
 
-    await transport.start(lambda data, source: it.packets.append((data, source)), on_stream)
+    await transport.start(lambda data, source: wan.packets.append((data, source)), on_stream)
     try:
-        yield it
+        yield wan
     finally:
         await transport.aclose()
 
@@ -84,90 +84,92 @@ async def packet(far: MemoryStream) -> bytes:
 
 
 async def test_our_own_datacenter_is_untouched() -> None:
-    async with started_transport() as it:
-        peer = MemoryTransport(it.network, "10.0.0.2")
+    async with started_transport() as wan:
+        peer = MemoryTransport(wan.network, "10.0.0.2")
         got: list[bytes] = []
 
         async def on_stream(stream: Stream) -> None:
-            it.streams.append(stream)
+            wan.streams.append(stream)
 
         await peer.start(lambda data, _: got.append(data), on_stream)
-        it.transport.send_packet("s2.dc1", peer.address, b"hello")
+        wan.transport.send_packet("s2.dc1", peer.address, b"hello")
         await until(lambda: got == [b"hello"])
-        await it.transport.open_stream("s2.dc1", peer.address, soon())
-        await until(lambda: it.streams)
-        assert it.dialer.dialled == []
+        await wan.transport.open_stream("s2.dc1", peer.address, soon())
+        await until(lambda: wan.streams)
+        assert wan.dialer.dialled == []
         await peer.aclose()
 
 
 async def test_packets_share_one_connection_and_keep_their_order() -> None:
-    async with started_transport() as it:
+    async with started_transport() as wan:
         for number in range(10):
-            it.transport.send_packet("s1.dc2", NOWHERE, b"%d" % number)
-        await until(lambda: it.dialer.far)
-        far = it.dialer.far[0]
+            wan.transport.send_packet("s1.dc2", NOWHERE, b"%d" % number)
+        await until(lambda: wan.dialer.far)
+        far = wan.dialer.far[0]
         assert [await packet(far) for _ in range(10)] == [b"%d" % i for i in range(10)]
-        it.transport.send_packet("s1.dc2", NOWHERE, b"")
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"")
         assert await packet(far) == b""
-        assert it.dialer.dialled == [(Destination("dc2", "s1", NOWHERE), Purpose.WAN_GOSSIP_PACKET)]
-        assert it.transport.connections() == 1
+        assert wan.dialer.dialled == [
+            (Destination("dc2", "s1", NOWHERE), Purpose.WAN_GOSSIP_PACKET)
+        ]
+        assert wan.transport.connections() == 1
 
 
 async def test_members_of_one_datacenter_have_connections_of_their_own() -> None:
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"a")
-        it.transport.send_packet("s2.dc2", NOWHERE, b"b")
-        it.transport.send_packet("s1.dc3", NOWHERE, b"c")
-        await until(lambda: it.transport.connections() == 3)
-        names = {(to.node, to.datacenter) for to, _ in it.dialer.dialled}
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"a")
+        wan.transport.send_packet("s2.dc2", NOWHERE, b"b")
+        wan.transport.send_packet("s1.dc3", NOWHERE, b"c")
+        await until(lambda: wan.transport.connections() == 3)
+        names = {(to.node, to.datacenter) for to, _ in wan.dialer.dialled}
         assert names == {("s1", "dc2"), ("s2", "dc2"), ("s1", "dc3")}
 
 
 async def test_a_peer_that_closes_is_noticed_before_a_packet_is_lost_on_it() -> None:
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"one")
-        await until(lambda: it.dialer.far)
-        assert await packet(it.dialer.far[0]) == b"one"
-        it.dialer.far[0].abort()
-        await until(lambda: it.transport.connections() == 0)
-        assert it.recovered == []
-        it.transport.send_packet("s1.dc2", NOWHERE, b"two")
-        await until(lambda: len(it.dialer.far) == 2)
-        assert await packet(it.dialer.far[1]) == b"two"
-        assert it.recovered == ["s1.dc2"]
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"one")
+        await until(lambda: wan.dialer.far)
+        assert await packet(wan.dialer.far[0]) == b"one"
+        wan.dialer.far[0].abort()
+        await until(lambda: wan.transport.connections() == 0)
+        assert wan.recovered == []
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"two")
+        await until(lambda: len(wan.dialer.far) == 2)
+        assert await packet(wan.dialer.far[1]) == b"two"
+        assert wan.recovered == ["s1.dc2"]
 
 
 async def test_a_half_closed_peer_is_noticed_too() -> None:
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"one")
-        await until(lambda: it.dialer.far)
-        await it.dialer.far[0].write_eof()
-        await until(lambda: it.transport.connections() == 0)
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"one")
+        await until(lambda: wan.dialer.far)
+        await wan.dialer.far[0].write_eof()
+        await until(lambda: wan.transport.connections() == 0)
 
 
-async def test_without_a_way_packets_are_lost_silently_and_tried_again() -> None:
-    async with started_transport() as it:
-        it.dialer.fails = True
-        it.transport.send_packet("s1.dc2", NOWHERE, b"one")
-        await until(lambda: len(it.dialer.dialled) == 1 and not it.transport._peers)
-        it.dialer.fails = False
-        it.transport.send_packet("s1.dc2", NOWHERE, b"two")
-        await until(lambda: it.dialer.far)
-        assert await packet(it.dialer.far[0]) == b"two"
-        assert it.recovered == ["s1.dc2"]
+async def test_without_a_route_packets_are_lost_silently_and_tried_again() -> None:
+    async with started_transport() as wan:
+        wan.dialer.fails = True
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"one")
+        await until(lambda: len(wan.dialer.dialled) == 1 and not wan.transport._peers)
+        wan.dialer.fails = False
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"two")
+        await until(lambda: wan.dialer.far)
+        assert await packet(wan.dialer.far[0]) == b"two"
+        assert wan.recovered == ["s1.dc2"]
 
 
 async def test_the_queue_is_bounded_and_drops_the_oldest() -> None:
-    async with started_transport() as it:
-        it.dialer.gate = asyncio.Event()
-        it.transport.send_packet("s1.dc2", NOWHERE, b"first")
-        await until(lambda: it.dialer.dialled)
+    async with started_transport() as wan:
+        wan.dialer.gate = asyncio.Event()
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"first")
+        await until(lambda: wan.dialer.dialled)
         for number in range(QUEUE_PACKETS + 5):
-            it.transport.send_packet("s1.dc2", NOWHERE, b"%d" % number)
-        it.dialer.gate.set()
-        await until(lambda: it.dialer.far)
-        assert await packet(it.dialer.far[0]) == b"first"
-        assert await packet(it.dialer.far[0]) == b"5"
+            wan.transport.send_packet("s1.dc2", NOWHERE, b"%d" % number)
+        wan.dialer.gate.set()
+        await until(lambda: wan.dialer.far)
+        assert await packet(wan.dialer.far[0]) == b"first"
+        assert await packet(wan.dialer.far[0]) == b"5"
 
 
 @pytest.mark.parametrize("breaks", [False, True])
@@ -176,58 +178,58 @@ async def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(packet_peer, "ACK_S_MAX", 0.5)
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"before the offer")
-        await until(lambda: it.dialer.far)
-        far = it.dialer.far[0]
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"before the offer")
+        await until(lambda: wan.dialer.far)
+        far = wan.dialer.far[0]
         assert await packet(far) == b"before the offer"
         for data in (b"confirmed", b"lost"):
             await far.write(ACK)
             await asyncio.sleep(0.01)
-            it.transport.send_packet("s1.dc2", NOWHERE, data)
+            wan.transport.send_packet("s1.dc2", NOWHERE, data)
             assert [await packet(far), await packet(far)] == [data, b""]
         if breaks:
             far.abort()
-        await until(lambda: len(it.dialer.far) == 2)
-        assert await packet(it.dialer.far[1]) == b"lost"
+        await until(lambda: len(wan.dialer.far) == 2)
+        assert await packet(wan.dialer.far[1]) == b"lost"
 
 
 async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packet_peer, "IDLE_S", 0.02)
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"one")
-        await until(lambda: it.dialer.far)
-        far = it.dialer.far[0]
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"one")
+        await until(lambda: wan.dialer.far)
+        far = wan.dialer.far[0]
         assert await packet(far) == b"one"
         with pytest.raises(StreamError):
             await far.read()
-        await until(lambda: not it.transport._peers)
+        await until(lambda: not wan.transport._peers)
 
 
 async def test_a_peer_that_takes_nothing_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packet_peer, "WRITE_S", 0.03)
-    async with started_transport() as it:
+    async with started_transport() as wan:
         for _ in range(20):
-            it.transport.send_packet("s1.dc2", NOWHERE, b"x" * 65536)
-        await until(lambda: it.transport.connections() == 1)
-        await until(lambda: it.transport.connections() == 0)
+            wan.transport.send_packet("s1.dc2", NOWHERE, b"x" * 65536)
+        await until(lambda: wan.transport.connections() == 1)
+        await until(lambda: wan.transport.connections() == 0)
 
 
 async def test_names_without_datacenter_are_dropped() -> None:
-    async with started_transport() as it:
-        it.transport.send_packet("s1", NOWHERE, b"x")
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1", NOWHERE, b"x")
         with pytest.raises(NodeNameError):
-            await it.transport.open_stream("s1", NOWHERE, soon())
-        assert it.dialer.dialled == []
+            await wan.transport.open_stream("s1", NOWHERE, soon())
+        assert wan.dialer.dialled == []
 
 
 async def test_members_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wan_transport, "PEERS_MAX", 2)
-    async with started_transport() as it:
+    async with started_transport() as wan:
         for number in range(4):
-            it.transport.send_packet(f"s{number}.dc2", NOWHERE, b"x")
-        await until(lambda: len(it.dialer.dialled) == 2)
-        assert len(it.transport._peers) == 2
+            wan.transport.send_packet(f"s{number}.dc2", NOWHERE, b"x")
+        await until(lambda: len(wan.dialer.dialled) == 2)
+        assert len(wan.transport._peers) == 2
 
 
 async def test_dials_are_limited_for_each_datacenter_and_in_total(
@@ -245,48 +247,48 @@ async def test_dials_are_limited_for_each_datacenter_and_in_total(
 
 
 async def test_streams_go_by_gateway() -> None:
-    async with started_transport() as it:
-        stream = await it.transport.open_stream("*.dc2", NOWHERE, soon())
+    async with started_transport() as wan:
+        stream = await wan.transport.open_stream("*.dc2", NOWHERE, soon())
         await stream.write(b"push/pull")
-        assert await it.dialer.far[0].read() == b"push/pull"
-        assert it.dialer.dialled == [(Destination("dc2", "*", NOWHERE), Purpose.WAN_GOSSIP_STREAM)]
+        assert await wan.dialer.far[0].read() == b"push/pull"
+        assert wan.dialer.dialled == [(Destination("dc2", "*", NOWHERE), Purpose.WAN_GOSSIP_STREAM)]
 
 
 async def test_packets_that_came_in() -> None:
-    async with started_transport() as it:
+    async with started_transport() as wan:
         peer = PeerInfo(("10.0.0.9", 40000), ("s1.server.dc2.consul",))
         ours, theirs = memory_pair(peer)
-        serving = asyncio.create_task(it.transport.ingest_packets(ours))
+        serving = asyncio.create_task(wan.transport.ingest_packets(ours))
         frames = [b"one", b"", b"x" * 65_536]
         data = b"".join(struct.pack(">I", len(f)) + f for f in frames)
         for start in range(0, len(data), 1000):
             await theirs.write(data[start : start + 1000])
-        await until(lambda: len(it.packets) == 2)
-        assert it.packets == [(f, peer.address) for f in frames if f]
+        await until(lambda: len(wan.packets) == 2)
+        assert wan.packets == [(f, peer.address) for f in frames if f]
         assert await theirs.read_exactly(2) == ACK * 2, "the offer, and the empty frame's"
         await theirs.write(b"\x00\x00")
         await theirs.write_eof()
         await serving
 
 
-async def test_a_frame_beyond_the_limit_ends_the_connection(
+async def test_a_frame_beyond_the_limit_closes_the_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with started_transport() as it:
+    async with started_transport() as wan:
         ours, theirs = memory_pair(PeerInfo(("10.0.0.9", 1), ("s1.server.dc2.consul",)))
         await theirs.write(struct.pack(">I", PACKET_BYTES_MAX + 1))
-        await it.transport.ingest_packets(ours)
+        await wan.transport.ingest_packets(ours)
         with pytest.raises(StreamError):
             await theirs.write(b"x")
-        assert it.packets == []
+        assert wan.packets == []
     assert "exceeds threshold" in caplog.text
     assert "s1.server.dc2.consul" in caplog.text
 
 
 async def test_a_sender_that_vanishes_within_tls_is_no_error() -> None:
-    async with started_transport() as it:
+    async with started_transport() as wan:
         ours, theirs = memory_pair()
-        serving = asyncio.create_task(it.transport.ingest_packets(ours))
+        serving = asyncio.create_task(wan.transport.ingest_packets(ours))
         theirs.abort()
         await serving
 
@@ -294,44 +296,44 @@ async def test_a_sender_that_vanishes_within_tls_is_no_error() -> None:
 async def test_an_idle_sender_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wan_transport, "IDLE_S", 0.01)
     monkeypatch.setattr(wan_transport, "WRITE_S", 0.01)
-    async with started_transport() as it:
+    async with started_transport() as wan:
         ours, _theirs = memory_pair()
-        await it.transport.ingest_packets(ours)
+        await wan.transport.ingest_packets(ours)
 
 
-async def test_closing_ends_everything() -> None:
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"one")
-        await until(lambda: it.dialer.far)
-        await it.transport.aclose()
-        assert it.transport.connections() == 0
+async def test_closing_stops_everything() -> None:
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"one")
+        await until(lambda: wan.dialer.far)
+        await wan.transport.aclose()
+        assert wan.transport.connections() == 0
         with pytest.raises(StreamError):
-            await it.dialer.far[0].write(b"x")
+            await wan.dialer.far[0].write(b"x")
 
 
 async def test_a_retired_datacenter_gets_new_connections_and_loses_no_packet() -> None:
-    async with started_transport() as it:
-        it.transport.send_packet("s1.dc2", NOWHERE, b"old way")
-        it.transport.send_packet("s1.dc3", NOWHERE, b"stays")
-        await until(lambda: len(it.dialer.far) == 2)
-        assert await packet(it.dialer.far[0]) == b"old way"
-        it.transport.retire("dc2")
-        it.transport.send_packet("s1.dc2", NOWHERE, b"new way")
-        it.transport.send_packet("s1.dc3", NOWHERE, b"stays too")
-        await until(lambda: len(it.dialer.far) == 3)
-        assert await packet(it.dialer.far[2]) == b"new way"
-        assert await packet(it.dialer.far[1]) == b"stays"
-        assert await packet(it.dialer.far[1]) == b"stays too"
+    async with started_transport() as wan:
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"old way")
+        wan.transport.send_packet("s1.dc3", NOWHERE, b"stays")
+        await until(lambda: len(wan.dialer.far) == 2)
+        assert await packet(wan.dialer.far[0]) == b"old way"
+        wan.transport.retire("dc2")
+        wan.transport.send_packet("s1.dc2", NOWHERE, b"new way")
+        wan.transport.send_packet("s1.dc3", NOWHERE, b"stays too")
+        await until(lambda: len(wan.dialer.far) == 3)
+        assert await packet(wan.dialer.far[2]) == b"new way"
+        assert await packet(wan.dialer.far[1]) == b"stays"
+        assert await packet(wan.dialer.far[1]) == b"stays too"
 
 
 async def test_buffered_packets_are_handled_one_in_each_loop_iteration() -> None:
-    async with started_transport() as it:
+    async with started_transport() as wan:
         near, far = memory_pair()
         near.write_nowait((struct.pack(">I", 1) + b"x") * 100)
         await near.write_eof()
-        serving = asyncio.create_task(it.transport.ingest_packets(far))
+        serving = asyncio.create_task(wan.transport.ingest_packets(far))
         for _ in range(10):
             await asyncio.sleep(0)
-        assert len(it.packets) <= 10
+        assert len(wan.packets) <= 10
         await serving
-        assert len(it.packets) == 100
+        assert len(wan.packets) == 100

@@ -81,7 +81,7 @@ def test_large_streams_are_not_compressed(size: int, compressed: bool) -> None:
     assert (len(written.data) < size) is compressed
 
 
-def test_who_says_no_versions_is_unknown_and_a_message_ends_where_it_ends() -> None:
+def test_a_node_without_versions_is_unknown_and_a_message_ends_where_it_ends() -> None:
     machine, _ = started()
     machine.handle_packet(alive("old", b""), OTHER, 101.0)
     machine.handle_packet(alive("long") + b"\0", OTHER, 101.0)
@@ -97,7 +97,7 @@ def test_no_filter_keeps_a_node_out_of_itself() -> None:
     assert set(machine.nodes) == {"me"}
 
 
-def test_few_lines_tell_of_many_datagrams_that_cannot_be_read(
+def test_few_lines_report_many_datagrams_that_cannot_be_read(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     machine, _ = started()
@@ -127,7 +127,7 @@ def test_a_leave_goes_on_when_its_intent_does_not_spread(caplog: pytest.LogCaptu
         address = (f"10.0.0.{number}", 7946)
         config = SerfConfig(
             node_name=f"n{number}",
-            # Nobody gossips: what is to be told does not leave
+            # Nobody gossips: what is to be broadcast does not leave
             memberlist=replace(
                 lan_config(f"n{number}", address), gossip_interval_s=1000.0, probe_interval_s=1000.0
             ),
@@ -147,7 +147,7 @@ def test_a_leave_goes_on_when_its_intent_does_not_spread(caplog: pytest.LogCaptu
     assert "timeout while waiting for graceful leave" in caplog.text
 
 
-def test_who_left_is_forgotten_once_the_dead_are_not_gossiped_to_any_more() -> None:
+def test_a_member_that_left_is_forgotten_once_the_dead_are_not_gossiped_to_any_more() -> None:
     machine, delegate = started(gossip_to_the_dead_s=5.0)
     machine.handle_packet(alive(), OTHER, 101.0)
     machine.handle_packet(ml.encode_dead(ml.Dead(1, "x", "x")), OTHER, 102.0)

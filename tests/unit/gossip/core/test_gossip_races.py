@@ -44,7 +44,7 @@ def test_a_member_that_leaves_during_a_push_pull_has_left(seed: int) -> None:
     assert member.status is MemberStatus.LEFT
 
 
-def test_a_suspect_that_answers_survives_the_loss_of_its_refutation(seed: int) -> None:
+def test_a_suspect_that_responds_survives_the_loss_of_its_refutation(seed: int) -> None:
     net = SimNet(seed=seed)
     (suspect, host), (observer, observer_host) = _member(net, "a"), _member(net, "b")
     suspect.join("b", observer_host.address, net.now)

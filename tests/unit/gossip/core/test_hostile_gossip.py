@@ -45,7 +45,7 @@ def started(**settings: Any) -> Serf:
     return serf
 
 
-def told(serf: Serf, message: bytes, kind: type) -> list[Any]:
+def outputs_after(serf: Serf, message: bytes, kind: type) -> list[Any]:
     """Returns the outputs of one kind that a datagram causes."""
     serf.handle_packet(message, SOURCE, 100.0)
     return [output for output in serf.take_outputs() if isinstance(output, kind)]
@@ -58,7 +58,7 @@ def alive(name: str, host: int = 9, incarnation: int = 1) -> bytes:
 
 def tell(serf: Serf, *messages: bytes) -> None:
     for message in messages:
-        told(serf, message, object)
+        outputs_after(serf, message, object)
 
 
 def event(ltime: int, payload: bytes) -> bytes:
@@ -84,7 +84,10 @@ def test_a_datagram_has_as_many_messages_as_one_compound() -> None:
 
 
 def test_only_a_few_pings_of_one_datagram_are_answered() -> None:
-    assert len(told(started(), make_compound([PING] * 255), SendPacket)) == PINGS_PER_PACKET_MAX
+    assert (
+        len(outputs_after(started(), make_compound([PING] * 255), SendPacket))
+        == PINGS_PER_PACKET_MAX
+    )
 
 
 def test_other_messages_behind_too_many_pings_are_handled() -> None:
@@ -112,15 +115,15 @@ def test_the_name_at_an_address_follows_its_node() -> None:
 
 
 def test_the_filters_of_a_query_share_one_limit() -> None:
-    assert told(started(), query(*["^[0-9a-f-]+$"] * 10), QueryEvent)
-    assert told(started(), query("(.?){10}$"), QueryEvent)
-    assert not told(started(), query(*["(.?){10}$"] * 64), QueryEvent)
+    assert outputs_after(started(), query(*["^[0-9a-f-]+$"] * 10), QueryEvent)
+    assert outputs_after(started(), query("(.?){10}$"), QueryEvent)
+    assert not outputs_after(started(), query(*["(.?){10}$"] * 64), QueryEvent)
 
 
 def test_a_response_is_relayed_through_five_members_at_most() -> None:
     serf = started()
     tell(serf, *(alive(f"n{number}", number) for number in range(100)))
-    assert len(told(serf, query(relay_factor=100), SendPacket)) == 1 + 5
+    assert len(outputs_after(serf, query(relay_factor=100), SendPacket)) == 1 + 5
 
 
 def test_a_state_of_unknown_keys_is_decoded_in_steps() -> None:
@@ -226,9 +229,9 @@ def test_own_events_and_queries_never_make_a_queue_longer_than_its_limit() -> No
 
 def test_events_beyond_the_limit_of_serf_or_of_its_clock_are_ignored() -> None:
     serf = started()
-    assert told(serf, event(1, bytes(9000)), UserEvent)
-    assert not told(serf, event(2, bytes(9300)), UserEvent)
-    assert not told(serf, event(2**63 + 5, b""), UserEvent)
+    assert outputs_after(serf, event(1, bytes(9000)), UserEvent)
+    assert not outputs_after(serf, event(2, bytes(9300)), UserEvent)
+    assert not outputs_after(serf, event(2**63 + 5, b""), UserEvent)
 
 
 def test_a_message_that_fits_no_packet_is_not_queued() -> None:

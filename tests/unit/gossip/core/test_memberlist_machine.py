@@ -147,18 +147,18 @@ def test_lossy_network_kills_nobody() -> None:
 
 
 @pytest.mark.parametrize("allowed", [True, False])
-def test_stream_pings_rescue_who_gets_no_datagrams_unless_disabled(allowed: bool) -> None:
-    asked: list[str] = []
+def test_stream_pings_rescue_a_member_that_gets_no_datagrams_unless_disabled(allowed: bool) -> None:
+    requests: list[str] = []
 
     def disabled(name: str) -> bool:
-        asked.append(name)
+        requests.append(name)
         return not allowed
 
     world = _World("ab", disable_tcp_pings=disabled, push_pull_interval_s=0.0)
     world.net.loss = 1.0
     world.net.run(20)
     assert world.state("a", "b") is (NodeState.ALIVE if allowed else NodeState.DEAD)
-    assert set(asked) == {"a", "b"}
+    assert set(requests) == {"a", "b"}
 
 
 def test_false_accusations_are_refuted() -> None:
@@ -187,7 +187,7 @@ def test_no_single_message_makes_refutations_impossible(hears: str, incarnation:
     assert world.state("a", "b") is NodeState.ALIVE
 
 
-def test_push_pulls_that_come_together_are_answered_one_after_the_other() -> None:
+def test_push_pulls_that_come_together_are_served_one_after_the_other() -> None:
     world = _World("a")
     machine, now = world["a"], world.net.now
     machine.take_outputs()
@@ -587,7 +587,7 @@ def test_responses_are_limited_once_many_members_are_known(monkeypatch: pytest.M
     assert len(machine.nodes) == 1 + 10 + 5
 
 
-def test_whom_we_ask_may_tell_us_of_everybody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_peer_that_we_contact_may_report_all_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "UNKNOWN_NODES_MAX", 5)
     machine, _ = _alone()
     machine.join("x1", ("10.0.0.9", 7946), 101.0)

@@ -142,12 +142,12 @@ class DnsHarness:
     def raw(self, data: bytes, *, tcp: bool = False) -> Any:
         """What `handle` gives, run to its end."""
 
-        async def ask() -> bytes | None:
+        async def send_request() -> bytes | None:
             use_clock(float)
             outcome = self.server.handle(data, "192.0.2.99", tcp)
             return outcome if outcome is None or isinstance(outcome, bytes) else await outcome
 
-        return run_blocking(ask())
+        return run_blocking(send_request())
 
     def __call__(
         self, name: str, kind: str = "A", *, tcp: bool = False, edns: int = 0
@@ -161,12 +161,12 @@ class DnsHarness:
 
 def fleet(count: int) -> list[c.CheckServiceNode]:
     """So many passing instances, each on a node of its own."""
-    one = instance("n", "10.0.0.0")
+    row = instance("n", "10.0.0.0")
     return [
         replace(
-            one,
-            node=replace(one.node, node=f"n{n}", address=f"10.0.{n // 250}.{n % 250 + 1}"),
-            service=replace(one.service, port=n),
+            row,
+            node=replace(row.node, node=f"n{n}", address=f"10.0.{n // 250}.{n % 250 + 1}"),
+            service=replace(row.service, port=n),
         )
         for n in range(count)
     ]

@@ -50,12 +50,12 @@ def test_sick_instances_are_left_out_and_warned_of_ones_too_where_so_configured(
 @pytest.mark.parametrize("edns", [0, 4096])
 @pytest.mark.parametrize(("truncates", "flag"), [(True, 1), (False, 0)])
 def test_limits_on_answers(edns: int, truncates: bool, flag: int) -> None:
-    ask = DnsHarness(FakeAgent(web=fleet(20)), udp_answer_limit=4, enable_truncate=truncates)
-    answer = ask("web.service.consul", edns=edns)
+    lookup = DnsHarness(FakeAgent(web=fleet(20)), udp_answer_limit=4, enable_truncate=truncates)
+    answer = lookup("web.service.consul", edns=edns)
     assert len(answer.rr) == (20 if edns else 4)
     assert answer.header.tc == (0 if edns else flag)
-    assert len(ask("web.service.consul", tcp=True).rr) == 20
-    assert len(ask("web.service.consul", "SRV", edns=edns).rr) == (20 if edns else 4)
+    assert len(lookup("web.service.consul", tcp=True).rr) == 20
+    assert len(lookup("web.service.consul", "SRV", edns=edns).rr) == (20 if edns else 4)
     limited = DnsHarness(FakeAgent(web=fleet(20)), a_record_limit=2, enable_truncate=True)
     answer = limited("web.service.consul", edns=edns)
     assert (len(answer.rr), answer.header.tc) == (2, 0)
@@ -65,11 +65,11 @@ def test_limits_on_answers(edns: int, truncates: bool, flag: int) -> None:
 @pytest.mark.parametrize("kind", ["A", "SRV", "ANY"])
 @pytest.mark.parametrize("edns", [512, 600, 1232, 4096])
 def test_answers_fit_what_the_client_takes(kind: str, edns: int) -> None:
-    ask = DnsHarness(FakeAgent(web=fleet(400)), enable_truncate=True)
+    lookup = DnsHarness(FakeAgent(web=fleet(400)), enable_truncate=True)
     query = dnslib.DNSRecord.question("web.service.consul", kind)
     query.add_ar(dnslib.EDNS0(udp_len=edns))
     for _ in range(3):
-        data = ask.raw(bytes(query.pack()))
+        data = lookup.raw(bytes(query.pack()))
         answer = dnslib.DNSRecord.parse(data)
         assert len(data) <= edns + 4  # as in Consul, the OPT record comes on top
         assert answer.header.tc == 1
@@ -84,11 +84,11 @@ def test_kept_srv_answers_are_cut_as_new_ones_are(count: int, meta: dict[str, st
     rows = [instance(f"n{n:03}", f"10.0.1.{n}", port=n, meta=meta) for n in range(count)]
     for edns in (0, *range(400, 2400, 97), 4096):
         agent = FakeAgent(web=rows)
-        ask = DnsHarness(agent, enable_truncate=True)
+        lookup = DnsHarness(agent, enable_truncate=True)
         query = dnslib.DNSRecord.question("web.service.consul", "SRV")
         if edns:
             query.add_ar(dnslib.EDNS0(udp_len=edns))
-        answers = [ask.raw(bytes(query.pack())) for _ in range(4)]
+        answers = [lookup.raw(bytes(query.pack())) for _ in range(4)]
         assert len(agent.calls) == 1
         new, *again = (dnslib.DNSRecord.parse(answer) for answer in answers)
         assert len({len(answer) for answer in answers}) == 1, edns
@@ -107,9 +107,9 @@ def test_srv_answers_with_shared_targets_and_aliases_are_made_anew() -> None:
         [instance("a", "10.0.0.1"), instance("b", "10.0.0.2", own="10.9.9.9", meta={"a": "b"})],
     ):  # fmt: skip
         agent = FakeAgent(web=rows)
-        ask = DnsHarness(agent)
-        assert len(ask("web.service.consul", "SRV").rr) == 2
-        ask("web.service.consul", "SRV")
+        lookup = DnsHarness(agent)
+        assert len(lookup("web.service.consul", "SRV").rr) == 2
+        lookup("web.service.consul", "SRV")
         assert len(agent.calls) == 2
 
 
@@ -123,53 +123,53 @@ def test_tcp_answers_stay_below_64_kib() -> None:
 
 
 def test_every_instance_is_drawn_sometimes() -> None:
-    ask = DnsHarness(FakeAgent(web=fleet(20)))
-    seen = {address for _ in range(100) for address in addresses(ask("web.service.consul"))}
+    lookup = DnsHarness(FakeAgent(web=fleet(20)))
+    seen = {address for _ in range(100) for address in addresses(lookup("web.service.consul"))}
     assert len(seen) == 20
-    orders = {tuple(str(rr.rdata) for rr in ask("web.service.consul", edns=4096).rr)
+    orders = {tuple(str(rr.rdata) for rr in lookup("web.service.consul", edns=4096).rr)
               for _ in range(20)}  # fmt: skip
     assert len(orders) == 20
 
 
 def test_answers_are_kept_until_the_state_changes_or_a_second_has_passed() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
-    ask = DnsHarness(agent)
-    first = ask("web.service.consul")
-    assert ask("web.service.consul").rr == first.rr
+    lookup = DnsHarness(agent)
+    first = lookup("web.service.consul")
+    assert lookup("web.service.consul").rr == first.rr
     assert len(agent.calls) == 1
     agent.services["web"] = [instance("a", "10.0.0.2")]
     agent.version = 2
-    assert addresses(ask("web.service.consul")) == ["10.0.0.2"]
-    ask.now += 1
-    ask("web.service.consul")
+    assert addresses(lookup("web.service.consul")) == ["10.0.0.2"]
+    lookup.now += 1
+    lookup("web.service.consul")
     assert len(agent.calls) == 3
-    ask("nope.service.consul")
-    ask("nope.service.consul")
+    lookup("nope.service.consul")
+    lookup("nope.service.consul")
     assert len(agent.calls) == 4
-    ask.token = "other"
-    ask("nope.service.consul")
+    lookup.token = "other"
+    lookup("nope.service.consul")
     assert agent.calls[4][1].token == "other"
     query = dnslib.DNSRecord.question("web.service.consul")
     query.header.id = 77
-    assert ask.raw(bytes(query.pack()))[:2] == b"\0M"
+    assert lookup.raw(bytes(query.pack()))[:2] == b"\0M"
 
 
 def test_the_case_of_letters_is_that_of_the_question_also_in_kept_answers() -> None:
     agent = FakeAgent(web=fleet(3))
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for name in ("web.service.consul.", "WeB.service.conSUL.", "web.SERVICE.consul."):
         for kind in ("A", "SRV"):
             for _ in range(3):
-                assert str(ask(name, kind).q.qname) == name
+                assert str(lookup(name, kind).q.qname) == name
     assert len(agent.calls) == 3
 
 
 async def test_the_loop_runs_while_many_instances_are_prepared() -> None:
     agent = FakeAgent(web=fleet(5000))
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-    ask = DnsHarness(agent)
-    answers = [ask.server.handle(query, "192.0.2.1", False) for _ in range(3)]
-    done = asyncio.gather(*(one for one in answers if asyncio.iscoroutine(one)))
+    lookup = DnsHarness(agent)
+    answers = [lookup.server.handle(query, "192.0.2.1", False) for _ in range(3)]
+    done = asyncio.gather(*(answer for answer in answers if asyncio.iscoroutine(answer)))
     iterations = 0
     while not done.done():
         await asyncio.sleep(0)
@@ -190,10 +190,10 @@ def test_instances_are_prepared_once_per_change_of_theirs(
     monkeypatch.setattr(preparation, "instances_of", counted)
     rows = fleet(30)
     agent = FakeAgent(web=rows)
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for version, changed in enumerate((rows, [replace(row) for row in rows], rows[1:]), start=2):
         agent.services["web"], agent.version = changed, version
-        assert len(ask("web.service.consul").rr) == 3
+        assert len(lookup("web.service.consul").rr) == 3
     assert made == [30, 29]
 
 
@@ -201,7 +201,7 @@ def test_instances_are_prepared_once_per_change_of_theirs(
 async def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int) -> None:
     agent = FakeAgent(web=fleet(2))
     agent.later, agent.version = True, None
-    ask = DnsHarness(agent, allow_stale=stale)
+    lookup = DnsHarness(agent, allow_stale=stale)
     query = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
 
     async def answered(method: Method, request: Any) -> Any:
@@ -210,7 +210,7 @@ async def test_equal_questions_that_others_answer_are_one_call(stale: bool, call
 
     agent.rpc = answered  # type: ignore[method-assign]
     answers = await asyncio.gather(
-        *(ask.server.handle(query, "192.0.2.1", False) for _ in range(5))  # type: ignore[misc]
+        *(lookup.server.handle(query, "192.0.2.1", False) for _ in range(5))  # type: ignore[misc]
     )
     assert all(len(dnslib.DNSRecord.parse(answer).rr) == 2 for answer in answers)
     assert len(agent.calls) == calls
@@ -219,11 +219,11 @@ async def test_equal_questions_that_others_answer_are_one_call(stale: bool, call
 @pytest.mark.parametrize("clients", [20, 1])
 async def test_an_answer_that_takes_time_is_made_once_for_equal_questions(clients: int) -> None:
     agent = FakeAgent(web=fleet(3000))
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-    questions = [ask.server.handle(query, f"192.0.2.{n % clients}", False) for n in range(20)]
+    questions = [lookup.server.handle(query, f"192.0.2.{n % clients}", False) for n in range(20)]
     tried = len(agent.calls)
-    await asyncio.gather(*(one for one in questions if asyncio.iscoroutine(one)))
+    await asyncio.gather(*(question for question in questions if asyncio.iscoroutine(question)))
     assert len(agent.calls) == tried + 1
 
 
@@ -236,79 +236,81 @@ def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_the_largest_answers_fit_into_a_datagram() -> None:
-    ask = DnsHarness(FakeAgent(web=fleet(4500)))
+    lookup = DnsHarness(FakeAgent(web=fleet(4500)))
     for kind in ("A", "SRV"):
-        assert ask("web.service.consul", kind, edns=65_535).header.rcode == NOERROR
+        assert lookup("web.service.consul", kind, edns=65_535).header.rcode == NOERROR
 
 
-def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_answer_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(answer_cache, "BYTES_MAX", 2000)
     agent = FakeAgent(web=fleet(3), many=fleet(100))
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for name in ("many", "many", "many", "web", "web", "web"):
-        ask(f"{name}.service.consul")
+        lookup(f"{name}.service.consul")
     assert [request.service_name for _, request in agent.calls] == ["many"] * 3 + ["web"] * 2
     for number in range(60):
-        ask(f"{number}.nope.consul")
+        lookup(f"{number}.nope.consul")
     before = len(agent.calls)
-    ask("web.service.consul")
+    lookup("web.service.consul")
     assert len(agent.calls) == before
     monkeypatch.setattr(answer_cache, "ENTRIES_MAX", 1)
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for name in ("nope", "nope", "none", "none"):
-        ask(f"{name}.service.consul")
+        lookup(f"{name}.service.consul")
     assert len(agent.calls) == before + 3
 
 
 def test_queries_whose_order_is_chance_are_kept() -> None:
     agent = FakeAgent(web=InAnyOrder(fleet(3)), near=fleet(1))
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for kind in ("A", "SRV"):
-        found = {tuple(str(rr.rdata) for rr in ask("web.query.consul", kind).rr) for _ in range(60)}
+        found = {
+            tuple(str(rr.rdata) for rr in lookup("web.query.consul", kind).rr) for _ in range(60)
+        }
         assert len(found) == 6
     assert len(agent.calls) == 3
     for _ in range(3):
-        ask("near.query.consul")
+        lookup("near.query.consul")
     assert len(agent.calls) == 6
 
 
-def test_what_must_not_be_kept() -> None:
+def test_some_answers_are_never_cached() -> None:
     agent = FakeAgent(web=fleet(3))
-    ask = DnsHarness(agent, allow_stale=False)
-    ask("web.service.consul")
-    ask("web.service.consul")
+    lookup = DnsHarness(agent, allow_stale=False)
+    lookup("web.service.consul")
+    lookup("web.service.consul")
     assert len(agent.calls) == 2
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for _ in range(2):
-        ask("web.query.consul")
+        lookup("web.query.consul")
         agent.error = NoLeaderError()
-        assert ask("web.service.consul").header.rcode == SERVFAIL
+        assert lookup("web.service.consul").header.rcode == SERVFAIL
         agent.error = None
     assert len(agent.calls) == 6
     agent.version, agent.later = None, True
-    ask = DnsHarness(agent)
-    assert len(ask("web.service.consul").rr) == 3
+    lookup = DnsHarness(agent)
+    assert len(lookup("web.service.consul").rr) == 3
     agent.services["web"] = []
-    assert ask("web.service.consul").header.rcode == NXDOMAIN
+    assert lookup("web.service.consul").header.rcode == NXDOMAIN
 
 
 def test_failures() -> None:
     agent = FakeAgent()
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for error, rcode in ((NoLeaderError(), SERVFAIL), (NoPathToDatacenterError(), NXDOMAIN),
                          (TimeoutError(), SERVFAIL)):  # fmt: skip
         agent.error = error
         for name in ("web.service.consul", "n.node.consul", "q.query.consul"):
-            assert ask(name).header.rcode == rcode
-    assert ask("1.0.0.10.in-addr.arpa", "PTR").header.rcode == SERVFAIL
-    assert ask("consul", "NS").header.rcode == NOERROR
+            assert lookup(name).header.rcode == rcode
+    assert lookup("1.0.0.10.in-addr.arpa", "PTR").header.rcode == SERVFAIL
+    assert lookup("consul", "NS").header.rcode == NOERROR
 
 
 def test_answers_too_stale_are_asked_for_again() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
     agent.last_contact_ns = 6_000_000_000
-    ask = DnsHarness(agent, max_stale_s=5)
-    assert addresses(ask("web.service.consul")) == ["10.0.0.1"]
+    lookup = DnsHarness(agent, max_stale_s=5)
+    assert addresses(lookup("web.service.consul")) == ["10.0.0.1"]
     assert [request.allow_stale for _, request in agent.calls] == [True, False]
     assert all(request.token == "token" for _, request in agent.calls)
     DnsHarness(agent)("web.service.consul")
@@ -317,10 +319,10 @@ def test_answers_too_stale_are_asked_for_again() -> None:
 
 def test_the_agents_cache_is_asked_where_so_configured() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
-    ask = DnsHarness(agent, use_cache=True, cache_max_age_s=5e-9)
+    lookup = DnsHarness(agent, use_cache=True, cache_max_age_s=5e-9)
     for _ in range(2):
         for name in ("web.service.consul", "a.node.consul", "web.query.consul"):
-            assert addresses(ask(name)) == ["10.0.0.1"]
+            assert addresses(lookup(name)) == ["10.0.0.1"]
     assert len(agent.calls) == 3
     assert agent.calls[0][1].max_age_ns == 5
     agent.last_contact_ns = 10
@@ -332,12 +334,12 @@ def test_the_agents_cache_is_asked_where_so_configured() -> None:
 
 def test_ttls() -> None:
     ttl = {"web*": 3, "webber": 4, "*": 9, "w*": 5}
-    ask = DnsHarness(
+    lookup = DnsHarness(
         FakeAgent(web=fleet(1), webber=fleet(1), x=fleet(1)), service_ttl_s=ttl, node_ttl_s=8
     )
-    found = {name: ask(f"{name}.service.consul").rr[0].ttl for name in ("web", "webber", "x")}
+    found = {name: lookup(f"{name}.service.consul").rr[0].ttl for name in ("web", "webber", "x")}
     assert found == {"web": 3, "webber": 4, "x": 9}
-    assert ask("n0.node.consul").rr[0].ttl == 8
+    assert lookup("n0.node.consul").rr[0].ttl == 8
 
 
 def test_weights_and_addresses_of_srv_records() -> None:
@@ -367,19 +369,19 @@ def test_names_that_no_message_can_hold_are_left_out() -> None:
 
 @pytest.mark.parametrize("other", ["test.other", "sub.consul"])
 def test_answers_stay_in_the_domain_of_their_question(other: str) -> None:
-    ask = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1")]), alt_domain=dns.name_of(other))
+    lookup = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1")]), alt_domain=dns.name_of(other))
     for domain in ("consul", other, "consul", other):
-        answer = ask(f"web.service.{domain.upper()}", "SRV")
+        answer = lookup(f"web.service.{domain.upper()}", "SRV")
         assert answer.rr[0].rdata.target == answer.ar[0].rname == f"a.node.dc1.{domain}"
-        assert ask(f"none.service.{domain}").auth[0].rname == domain
-        assert ask(f"0a000001.addr.{domain}").rr[0].rname == f"0a000001.addr.{domain}"
+        assert lookup(f"none.service.{domain}").auth[0].rname == domain
+        assert lookup(f"0a000001.addr.{domain}").rr[0].rname == f"0a000001.addr.{domain}"
 
 
 def test_other_domains() -> None:
-    ask = DnsHarness(FakeAgent(web=fleet(1)), alt_domain=(b"test", b"other"))
-    assert len(ask("web.service.test.other").rr) == 1
-    assert ask("web.service.consul.example").header.rcode == REFUSED
-    assert ask("example.com").header.rcode == REFUSED
+    lookup = DnsHarness(FakeAgent(web=fleet(1)), alt_domain=(b"test", b"other"))
+    assert len(lookup("web.service.test.other").rr) == 1
+    assert lookup("web.service.consul.example").header.rcode == REFUSED
+    assert lookup("example.com").header.rcode == REFUSED
 
 
 @pytest.mark.parametrize(
@@ -410,7 +412,7 @@ def test_names_with_dotted_tags_nodes_and_queries_below_them_exist(later: bool) 
         ]
     )
     agent.queries, agent.later = ["near.me"], later
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     names = {
         "eu.web.service": NOERROR, "blue.eu.web.service.dc1": NOERROR, "lue.eu.web.service": NXDOMAIN,
         "blue.web.service": NXDOMAIN, "green.web.service": NXDOMAIN, "eu.db.service": NXDOMAIN,
@@ -418,7 +420,7 @@ def test_names_with_dotted_tags_nodes_and_queries_below_them_exist(later: bool) 
         "east.node": NOERROR, "rack1.east.node": NOERROR, "rack1.node": NXDOMAIN,
         "me.query": NOERROR, "you.query": NXDOMAIN,
     }  # fmt: skip
-    found = {name: ask(f"{name}.consul") for name in names}
+    found = {name: lookup(f"{name}.consul") for name in names}
     assert {name: answer.header.rcode for name, answer in found.items()} == names
     assert all(answer.rr == [] and answer.auth[0].rtype == dns.SOA for answer in found.values())
 
@@ -434,10 +436,10 @@ def test_names_below_are_indexed_once_for_all_questions(monkeypatch: pytest.Monk
     monkeypatch.setattr(
         agent, "_answer", lambda m, r: rows if m == methods.CATALOG_LIST_NODES else answer(m, r)
     )
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for number in range(20):
-        assert ask(f"x{number}.node.consul").header.rcode == NXDOMAIN
-        assert ask(f"x{number}.web.service.consul").header.rcode == NXDOMAIN
+        assert lookup(f"x{number}.node.consul").header.rcode == NXDOMAIN
+        assert lookup(f"x{number}.web.service.consul").header.rcode == NXDOMAIN
     assert len(made) == 2
 
 
@@ -465,11 +467,11 @@ def test_prepared_queries_are_not_listed_for_each_question(monkeypatch: pytest.M
         return answer(method, request)
 
     monkeypatch.setattr(agent, "_answer", counted)
-    ask = DnsHarness(agent)
+    lookup = DnsHarness(agent)
     for names in ([], ["near.me"]):
         agent.queries = names
         for number in range(10):
-            assert ask(f"x{number}.query.consul").header.rcode == NXDOMAIN
+            assert lookup(f"x{number}.query.consul").header.rcode == NXDOMAIN
     assert len(lists) <= 2
 
 
@@ -489,10 +491,10 @@ def test_recursors_are_asked_in_order() -> None:
 
     servers = (("192.0.2.1", 1), ("192.0.2.1", 2), ("192.0.2.1", 3))
     rows = [instance("a", "10.0.0.1", own="db.example.com")]
-    ask = DnsHarness(FakeAgent(web=rows), exchange, recursors=servers, recursor_timeout_s=0.5)
-    assert addresses(ask("www.example.com", tcp=True)) == ["192.0.2.3"]
+    lookup = DnsHarness(FakeAgent(web=rows), exchange, recursors=servers, recursor_timeout_s=0.5)
+    assert addresses(lookup("www.example.com", tcp=True)) == ["192.0.2.3"]
     assert asked == [(server, True, 0.5) for server in servers]
-    alias = ask("web.service.consul")
+    alias = lookup("web.service.consul")
     assert addresses(alias) == ["192.0.2.3", "db.example.com."]
     assert alias.header.ra == 1
     none = DnsHarness(FakeAgent(), exchange, recursors=servers[:1])("www.example.com", edns=999)
@@ -506,8 +508,8 @@ def test_answers_to_other_questions_are_not_passed_on() -> None:
         reply.header.id = int.from_bytes(data[:2], "big")
         return bytes(reply.pack())
 
-    ask = DnsHarness(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
-    assert ask("www.example.com").header.rcode == SERVFAIL
+    lookup = DnsHarness(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
+    assert lookup("www.example.com").header.rcode == SERVFAIL
 
 
 def test_answers_of_recursors_come_as_they_are_under_the_clients_id() -> None:
@@ -520,8 +522,8 @@ def test_answers_of_recursors_come_as_they_are_under_the_clients_id() -> None:
         sent.append(data)
         return data[:2] + b"\x81\x80\0\1\0\1\0\0\0\0" + data[12:33] + record
 
-    ask = DnsHarness(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
-    answers = [ask.raw(bytes(asked.pack())) for _ in range(3)]
+    lookup = DnsHarness(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
+    answers = [lookup.raw(bytes(asked.pack())) for _ in range(3)]
     for answer in answers:
         assert answer is not None
         assert answer[:2] == bytes(asked.pack())[:2]
@@ -532,14 +534,14 @@ def test_answers_of_recursors_come_as_they_are_under_the_clients_id() -> None:
 
 
 def test_messages_that_are_none() -> None:
-    ask = DnsHarness(FakeAgent())
+    lookup = DnsHarness(FakeAgent())
     answer = bytes.fromhex("123481800001000000000000")
-    assert ask.raw(b"") is None
-    assert ask.raw(answer) is None
-    assert ask.raw(bytes.fromhex("1234010000020000000000000000010001")) == bytes.fromhex(
+    assert lookup.raw(b"") is None
+    assert lookup.raw(answer) is None
+    assert lookup.raw(bytes.fromhex("1234010000020000000000000000010001")) == bytes.fromhex(
         "123481010000000000000000"
     )
-    assert ask.raw(bytes.fromhex("1234280000010000000000000000010001")) == bytes.fromhex(
+    assert lookup.raw(bytes.fromhex("1234280000010000000000000000010001")) == bytes.fromhex(
         "1234a8040000000000000000"
     )
 
@@ -549,9 +551,9 @@ def test_metadata_as_text() -> None:
     assert rfc1464("k=e`y", "v`") == "k`=e``y=v``"
     assert rfc1464("  k ", "v") == "` ` k` =v"
     meta = {"rack": "7", "RFC1035-a": "plain"}
-    ask = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]))
-    assert addresses(ask("a.node.consul", "TXT")) == ['"plain"', '"rack=7"']
-    assert len(ask("a.node.consul").ar) == 2
+    lookup = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]))
+    assert addresses(lookup("a.node.consul", "TXT")) == ['"plain"', '"rack=7"']
+    assert len(lookup("a.node.consul").ar) == 2
     bare = DnsHarness(
         FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]), enable_additional_node_meta_txt=False
     )
@@ -579,11 +581,11 @@ def test_far_away_instances_are_shown_by_their_wan_address() -> None:
         node=replace(row.node, datacenter="dc2", tagged_addresses={"wan": "192.0.2.1"}),
         service=replace(row.service, tagged_addresses={"wan": ServiceAddress("192.0.2.2", 81)}),
     )
-    ask = DnsHarness(FakeAgent(web=[row]), translate_wan_addrs=True)
-    assert addresses(ask("web.service.dc2.consul")) == ["192.0.2.2"]
-    assert addresses(ask("web.service.consul")) == ["10.9.9.9"]
-    assert ask("web.service.dc2.consul", "SRV").rr[0].rdata.port == 81
-    assert addresses(ask("a.node.dc2.consul")) == ["192.0.2.1"]
+    lookup = DnsHarness(FakeAgent(web=[row]), translate_wan_addrs=True)
+    assert addresses(lookup("web.service.dc2.consul")) == ["192.0.2.2"]
+    assert addresses(lookup("web.service.consul")) == ["10.9.9.9"]
+    assert lookup("web.service.dc2.consul", "SRV").rr[0].rdata.port == 81
+    assert addresses(lookup("a.node.dc2.consul")) == ["192.0.2.1"]
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
@@ -597,10 +599,10 @@ async def test_the_largest_answers_are_not_made_in_the_callback_of_the_socket(ki
 
 
 def test_an_unknown_address_does_not_exist_without_recursors() -> None:
-    ask = DnsHarness(FakeAgent())
-    assert ask("9.9.9.9.in-addr.arpa", "PTR").header.rcode == NXDOMAIN
-    assert ask("9." * 32 + "ip6.arpa", "PTR").header.rcode == NXDOMAIN
-    assert ask("10.in-addr.arpa", "PTR").header.rcode != NXDOMAIN, "there may be names below it"
+    lookup = DnsHarness(FakeAgent())
+    assert lookup("9.9.9.9.in-addr.arpa", "PTR").header.rcode == NXDOMAIN
+    assert lookup("9." * 32 + "ip6.arpa", "PTR").header.rcode == NXDOMAIN
+    assert lookup("10.in-addr.arpa", "PTR").header.rcode != NXDOMAIN, "there may be names below it"
 
 
 @pytest.mark.parametrize(
@@ -609,9 +611,9 @@ def test_an_unknown_address_does_not_exist_without_recursors() -> None:
 )
 def test_an_address_name_answers_only_for_its_own_type(label: str, kind: str, answers: int) -> None:
     """Consul #10401."""
-    ask = DnsHarness(FakeAgent())
+    lookup = DnsHarness(FakeAgent())
     for _ in range(2):
-        reply = ask(f"{label}.addr.dc1.consul", kind)
+        reply = lookup(f"{label}.addr.dc1.consul", kind)
         assert (reply.header.rcode, len(reply.rr), len(reply.ar)) == (0, answers, 1 - answers)
 
 
@@ -623,18 +625,18 @@ def test_recursors_can_be_asked_in_random_order() -> None:
         asked.add(server)
         return bytes(dnslib.DNSRecord.parse(data).reply().pack())
 
-    ask = DnsHarness(FakeAgent(), exchange, recursors=servers, recursor_strategy="random")
+    lookup = DnsHarness(FakeAgent(), exchange, recursors=servers, recursor_strategy="random")
     for _ in range(20):
-        ask("www.example.com")
+        lookup("www.example.com")
     assert asked == set(servers)
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 def test_an_answer_fits_the_clients_buffer_together_with_its_opt_record(kind: str) -> None:
     """Consul #10009."""
-    ask, subnet = DnsHarness(FakeAgent(web=fleet(50))), dnslib.EDNSOption(8, b"\0\1\x18\0abc")
+    lookup, subnet = DnsHarness(FakeAgent(web=fleet(50))), dnslib.EDNSOption(8, b"\0\1\x18\0abc")
     for size in range(600, 660, 3):
         query = dnslib.DNSRecord.question("web.service.consul", kind)
         query.add_ar(dnslib.EDNS0(udp_len=size, opts=[subnet]))
         for _ in range(3):  # the later ones come from the cache
-            assert size - 70 < len(ask.raw(bytes(query.pack()))) <= size
+            assert size - 70 < len(lookup.raw(bytes(query.pack()))) <= size

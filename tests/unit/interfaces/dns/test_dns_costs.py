@@ -36,9 +36,9 @@ def test_metadata_that_cannot_fit_is_not_collected(monkeypatch: pytest.MonkeyPat
 
 async def test_many_aliases_are_not_followed_in_the_callback_of_the_socket() -> None:
     rows = [instance("n", "10.0.0.1", own="n.node.consul", port=port) for port in range(8)]
-    ask = DnsHarness(FakeAgent(web=rows))
+    lookup = DnsHarness(FakeAgent(web=rows))
     question = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-    outcome = ask.server.handle(question, "192.0.2.99", True)
+    outcome = lookup.server.handle(question, "192.0.2.99", True)
     assert outcome is not None
     assert not isinstance(outcome, bytes)
     assert len(dnslib.DNSRecord.parse(await outcome).ar) == 8

@@ -40,8 +40,8 @@ class Federated(FakeAgent):
         return IndexedCheckServiceNodes(nodes=[row], failover=others)
 
 
-def resolve(ask: DnsHarness, name: str = "web.service.consul") -> str:
-    response = ask(name, "SRV")
+def resolve(lookup: DnsHarness, name: str = "web.service.consul") -> str:
+    response = lookup(name, "SRV")
     return str(response.a.rdata).split(".")[-3] if response.rr else RCODE[response.header.rcode]
 
 
@@ -73,13 +73,13 @@ def test_only_passing_applies_to_every_datacenter() -> None:
 
 
 def test_a_name_with_a_datacenter_stays_there() -> None:
-    ask = DnsHarness(Federated("critical passing passing"))
-    assert resolve(ask, "web.service.dc1.consul") == "NXDOMAIN"
+    lookup = DnsHarness(Federated("critical passing passing"))
+    assert resolve(lookup, "web.service.dc1.consul") == "NXDOMAIN"
 
 
 def test_remote_instances_are_not_cached_under_the_version_of_the_local_state() -> None:
     agent = Federated("critical passing passing")
-    ask = DnsHarness(agent)
-    assert [resolve(ask) for _ in range(3)] == ["near"] * 3
+    lookup = DnsHarness(agent)
+    assert [resolve(lookup) for _ in range(3)] == ["near"] * 3
     agent.states["near"] = "critical"
-    assert resolve(ask) == "far"
+    assert resolve(lookup) == "far"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.http_asking import ask, make
+from tests.support.http_requests import make, send_request
 
 EVIL = "https://evil.example"
 
@@ -32,7 +32,7 @@ async def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str
         ("GET", "/v1/agent/connect/ca/leaf/web"),
         ("GET", "/v1/snapshot"),
     ):
-        response = await ask(api, method, path, "{}", host="agent:8500", **headers)
+        response = await send_request(api, method, path, "{}", host="agent:8500", **headers)
         assert (response.status, response.body[:12]) == (403, b"Cross-origin"), path
     assert not agent.calls
 
@@ -49,4 +49,6 @@ async def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str
 )
 async def test_programs_the_console_and_admitted_pages_may_write(headers: dict[str, str]) -> None:
     api, _ = make(response_headers={"Access-Control-Allow-Origin": "https://admitted"})
-    assert (await ask(api, "PUT", "/v1/kv/a", "1", host="agent:8500", **headers)).status == 200
+    assert (
+        await send_request(api, "PUT", "/v1/kv/a", "1", host="agent:8500", **headers)
+    ).status == 200

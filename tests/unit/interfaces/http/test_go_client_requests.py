@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from proconsul.rpc import methods
-from tests.support.http_asking import ask, make, put
+from tests.support.http_requests import make, put, send_request
 
 CHECK_DEFINITION_1_20 = {
     "HTTP": "", "Header": None, "Method": "", "Body": "", "TLSServerName": "",
@@ -65,11 +65,13 @@ SERVICE = {
         ),
     ],
 )  # fmt: skip
-async def test_what_the_official_client_sends_is_taken(path: str, method: str, body: Any) -> None:
+async def test_requests_of_the_official_client_are_accepted(
+    path: str, method: str, body: Any
+) -> None:
     api, agent = make()
-    agent.answers[method] = None
+    agent.responses[method] = None
     verb = "POST" if path == "query" else "PUT"
-    await ask(api, verb, f"/v1/{path}", json.dumps(body))
+    await send_request(api, verb, f"/v1/{path}", json.dumps(body))
     assert [called for called, _ in agent.calls] == [method]
 
 
@@ -129,8 +131,8 @@ async def test_fields_that_the_official_client_left_unset_do_no_harm(
     path: str, method: str, body: dict[str, Any]
 ) -> None:
     api, agent = make(acl_enabled=True)
-    agent.answers[method] = None
-    await ask(api, "PUT", f"/v1/{path}", json.dumps(body))
+    agent.responses[method] = None
+    await send_request(api, "PUT", f"/v1/{path}", json.dumps(body))
     assert [called for called, _ in agent.calls] == [method]
 
 
@@ -147,14 +149,14 @@ def test_a_service_of_a_later_client_is_taken() -> None:
     [{"Node": "n1", "Addresses": "10.0.0.1"}, {"Node": "n1", "Partition": "x"}, {"Node": "n1", "bogus": ""}],
 )  # fmt: skip
 def test_unknown_fields_that_say_something_are_refused(body: dict[str, str]) -> None:
-    answer = put(make()[0], "/v1/catalog/deregister", body)
-    assert answer.status == 400
-    assert answer.body.startswith(b"Request decode failed: json: unknown field")
+    response = put(make()[0], "/v1/catalog/deregister", body)
+    assert response.status == 400
+    assert response.body.startswith(b"Request decode failed: json: unknown field")
 
 
 def test_a_namespace_is_refused_with_the_reason() -> None:
-    answer = put(make()[0], "/v1/catalog/deregister", {"Node": "n1", "Namespace": "x"})
-    assert answer.body == (
+    response = put(make()[0], "/v1/catalog/deregister", {"Node": "n1", "Namespace": "x"})
+    assert response.body == (
         b'Request decode failed: json: unknown field "Namespace" - '
         b"Namespaces are a Consul Enterprise feature"
     )

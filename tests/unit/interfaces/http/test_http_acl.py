@@ -15,8 +15,8 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.wire.gotime import encode_time
-from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.http_requests import get, make, put, send_request
 
 TOKEN = t.ACLToken(
     accessor_id="a", secret_id="s", description="<d>", policies=[t.ACLLink("p", "n")],
@@ -40,9 +40,11 @@ class Agent(FakeAgent):
         return True
 
 
-def _api(**answers: Any) -> tuple[HttpApi, Agent]:
+def _api(**responses: Any) -> tuple[HttpApi, Agent]:
     agent = Agent()
-    agent.answers |= {METHODS[f"ACL.{method}"]: answer for method, answer in answers.items()}
+    agent.responses |= {
+        METHODS[f"ACL.{method}"]: response for method, response in responses.items()
+    }
     return make(agent, acl_enabled=True, primary_datacenter="dc0")[0], agent
 
 
@@ -52,26 +54,26 @@ async def test_without_acls_all_of_it_is_off() -> None:
         ("GET", "/v1/acl/tokens"), ("PUT", "/v1/acl/bootstrap"), ("GET", "/v1/acl/replication"),
         ("PUT", "/v1/agent/token/agent"), ("DELETE", "/v1/acl/policy/x"),
     ):  # fmt: skip
-        answer = await ask(api, method, target)
-        assert (answer.status, answer.body) == (401, b"ACL support disabled")
+        response = await send_request(api, method, target)
+        assert (response.status, response.body) == (401, b"ACL support disabled")
     assert agent.calls == []
 
 
 async def test_a_bootstrap_may_choose_its_secret() -> None:
     api, agent = _api(BootstrapTokens=TOKEN)
     for body, secret in ((b"", ""), (b'{"BootstrapSecret": "s"}', "s")):
-        answer = await ask(api, "PUT", "/v1/acl/bootstrap", body)
-        assert (answer.status, json.loads(answer.body)["SecretID"]) == (200, "s")
+        response = await send_request(api, "PUT", "/v1/acl/bootstrap", body)
+        assert (response.status, json.loads(response.body)["SecretID"]) == (200, "s")
         assert agent.calls[-1][1].bootstrap_secret == secret
-    assert (await ask(api, "PUT", "/v1/acl/bootstrap", b"[")).status == 400
+    assert (await send_request(api, "PUT", "/v1/acl/bootstrap", b"[")).status == 400
 
 
 def test_a_token_is_shown_as_go_shows_it() -> None:
     api, agent = _api(TokenRead=r.ACLTokenResponse(token=TOKEN, index=9, known_leader=True))
-    answer = get(api, "/v1/acl/token/a?dc=dc2", x_consul_token="q")
-    assert answer.status == 200
-    assert b"X-Consul-Index: 9\r\n" in answer.head
-    assert answer.body == (
+    response = get(api, "/v1/acl/token/a?dc=dc2", x_consul_token="q")
+    assert response.status == 200
+    assert b"X-Consul-Index: 9\r\n" in response.head
+    assert response.body == (
         b'{"AccessorID":"a","SecretID":"s","Description":"\\u003cd\\u003e",'
         b'"Policies":[{"ID":"p","Name":"n"}],'
         b'"ServiceIdentities":[{"ServiceName":"web"},{"ServiceName":"db","Datacenters":["dc1"]}],'
@@ -86,7 +88,7 @@ def test_a_token_is_shown_as_go_shows_it() -> None:
     assert (agent.calls[1][1].token_id, agent.calls[1][1].token_id_type) == ("q", t.ID_SECRET)
 
 
-def test_what_is_not_there() -> None:
+def test_missing_objects_are_reported() -> None:
     api, _ = _api(TokenRead=r.ACLTokenResponse(index=4), RoleRead=r.ACLRoleResponse(index=4))
     token, role = get(api, "/v1/acl/token/a"), get(api, "/v1/acl/role/a")
     assert (token.status, token.body, role.status) == (
@@ -129,9 +131,9 @@ def test_writes_stay_in_the_agents_datacenter_for_servers_to_send_on() -> None:
          "Namespaces are a Consul Enterprise feature"),
     ],
 )  # fmt: skip
-def test_bodies_are_refused_in_consuls_words(target: str, body: str, text: str) -> None:
-    answer = put(_api()[0], f"/v1/acl/{target}", body)
-    assert (answer.status, answer.body.decode()) == (400, f"Bad request: {text}")
+def test_bodies_are_refused_with_consuls_messages(target: str, body: str, text: str) -> None:
+    response = put(_api()[0], f"/v1/acl/{target}", body)
+    assert (response.status, response.body.decode()) == (400, f"Bad request: {text}")
 
 
 def test_legacy_tokens_are_the_primarys() -> None:

@@ -25,8 +25,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Cost, Method
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.runtime.scheduler import budget_s
-from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instance
+from tests.support.http_requests import get, make, put, send_request
 
 
 @pytest.mark.parametrize(
@@ -92,21 +92,21 @@ from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instan
     ],
 )  # fmt: skip
 async def test_texts(method: str, target: str, status: int, text: str) -> None:
-    answer = await ask(make()[0], method, target)
-    assert (answer.status, answer.body.decode()) == (status, text)
-    assert (b"Content-Type: text/plain" in answer.head) == bool(text)
+    response = await send_request(make()[0], method, target)
+    assert (response.status, response.body.decode()) == (status, text)
+    assert (b"Content-Type: text/plain" in response.head) == bool(text)
 
 
 async def test_kv_round_trip() -> None:
     api, _ = make()
     assert get(api, "/v1/kv/a").status == 404
     assert put(api, "/v1/kv/a?flags=42", b"he<llo").body == b"true"
-    answer = get(api, "/v1/kv/a")
-    assert answer.body == (
+    response = get(api, "/v1/kv/a")
+    assert response.body == (
         b'[{"LockIndex":0,"Key":"a","Flags":42,"Value":"aGU8bGxv","CreateIndex":8,"ModifyIndex":8}]'
     )
     assert b"X-Consul-Index: 8\r\nX-Consul-Knownleader: true\r\nX-Consul-Lastcontact: 0\r\n" in (
-        answer.head
+        response.head
     )
     assert get(api, "/v1/kv/a?raw").body == b"he<llo"
     assert get(api, "/v1/kv/a?pretty").body.startswith(b'[\n    {\n        "LockIndex": 0,')
@@ -115,7 +115,7 @@ async def test_kv_round_trip() -> None:
     assert json.loads(get(api, "/v1/kv/a").body)[0]["Value"] is None
     assert get(api, "/v1/kv/?keys").body == b'["a"]'
     assert get(api, "/v1/kv/zz?keys").status == 404
-    assert (await ask(api, "DELETE", "/v1/kv/?recurse")).body == b"true"
+    assert (await send_request(api, "DELETE", "/v1/kv/?recurse")).body == b"true"
     assert get(api, "/v1/kv/?keys").body == b"[]"
     assert get(api, "/v1/kv/?recurse").status == 404
 
@@ -168,10 +168,10 @@ def test_value_limit_with_and_without_length() -> None:
     ],
 )
 def test_redirects_of_unclean_paths(target: str, location: str) -> None:
-    answer = get(make()[0], target)
-    assert answer.status == 301
-    assert f"Location: {location}\r\n".encode() in answer.head
-    assert f'<a href="{location}">Moved Permanently</a>.\n\n'.encode() == answer.body
+    response = get(make()[0], target)
+    assert response.status == 301
+    assert f"Location: {location}\r\n".encode() in response.head
+    assert f'<a href="{location}">Moved Permanently</a>.\n\n'.encode() == response.body
 
 
 @pytest.mark.parametrize("key", ["a/../b", "..%2Fa", "a%2F%2E%2E", "..%252Fa", "%20a", "a%20"])
@@ -183,7 +183,7 @@ async def test_a_misleading_key_cannot_be_written_but_can_be_read_and_deleted(ke
     assert b"disable_kv_key_validation" in refused.body
     agent.entries[unquote(key)] = DirEntry.of(unquote(key), b"old")
     assert get(api, f"/v1/kv/{key}?raw").body == b"old"
-    assert (await ask(api, "DELETE", f"/v1/kv/{key}")).body == b"true"
+    assert (await send_request(api, "DELETE", f"/v1/kv/{key}")).body == b"true"
     assert agent.entries == {}
 
 
@@ -202,7 +202,7 @@ async def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
         assert list(agent.entries) == [key]
         assert get(api, f"/v1/kv/{target}?raw").body == b"1"
         assert json.loads(get(api, f"/v1/kv/{target}?keys").body) == [key]
-        assert (await ask(api, "DELETE", f"/v1/kv/{target}")).body == b"true"
+        assert (await send_request(api, "DELETE", f"/v1/kv/{target}")).body == b"true"
         assert agent.entries == {}
 
 
@@ -213,9 +213,9 @@ def test_a_partition_or_peer_is_refused_since_the_response_would_be_of_this_data
     target: str,
 ) -> None:
     api, agent = make()
-    answer = get(api, target)
-    assert answer.status == 400
-    assert (b"Cluster peering" if "peer" in target else b"Partitions are") in answer.body
+    response = get(api, target)
+    assert response.status == 400
+    assert (b"Cluster peering" if "peer" in target else b"Partitions are") in response.body
     assert agent.calls == []
 
 
@@ -231,9 +231,9 @@ def test_a_namespace_is_refused_before_anything_is_read_or_written(
     target: str, headers: dict[str, str], given: str
 ) -> None:
     api, agent = make()
-    answer = get(api, target, **headers)
+    response = get(api, target, **headers)
     reason = f"Bad request: Invalid {given} - Namespaces are a Consul Enterprise feature"
-    assert (answer.status, answer.body.decode()) == (400, reason)
+    assert (response.status, response.body.decode()) == (400, reason)
     assert agent.calls == []
     assert get(api, "/v1/agent/self?ns=x").status == 200
 
@@ -247,15 +247,15 @@ def test_reads_that_fail_have_the_headers_of_a_query() -> None:
 
 async def test_options_and_allow() -> None:
     api, _ = make()
-    answer = await ask(api, "OPTIONS", "/v1/kv/x")
-    assert answer.status == 200
-    assert b"Allow: OPTIONS,GET,PUT,DELETE\r\n" in answer.head
-    assert b"Allow: OPTIONS,GET\r\n" in (await ask(api, "POST", "/v1/catalog/nodes")).head
+    response = await send_request(api, "OPTIONS", "/v1/kv/x")
+    assert response.status == 200
+    assert b"Allow: OPTIONS,GET,PUT,DELETE\r\n" in response.head
+    assert b"Allow: OPTIONS,GET\r\n" in (await send_request(api, "POST", "/v1/catalog/nodes")).head
 
 
 def test_query_options_reach_the_rpc() -> None:
     api, agent = make()
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(**META)
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(**META)
     get(
         api,
         "/v1/health/service/web?dc=dc2&index=5&wait=10s&stale&tag=a&tag=b&node-meta=k:v&node-meta=z"
@@ -274,8 +274,8 @@ def test_query_options_reach_the_rpc() -> None:
 
 def test_no_token_is_so_long() -> None:
     api, agent = make()
-    answer = get(api, "/v1/catalog/nodes", X_Consul_Token="x" * 1025)
-    assert (answer.status, answer.body) == (403, b"ACL not found")
+    response = get(api, "/v1/catalog/nodes", X_Consul_Token="x" * 1025)
+    assert (response.status, response.body) == (403, b"ACL not found")
     assert not agent.calls
 
 
@@ -298,11 +298,11 @@ def test_tokens(target: str, headers: dict[str, str], token: str) -> None:
 def test_health_service_shape_and_filter() -> None:
     api, agent = make()
     rows = [web_instance(), web_instance(status="critical")]
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows, **META)
-    answer = get(api, "/v1/health/service/web?passing=false")
-    assert b"X-Consul-Effective-Consistency: leader\r\n" in answer.head
-    first = json.loads(answer.body)[0]
-    assert answer.body.startswith(
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows, **META)
+    response = get(api, "/v1/health/service/web?passing=false")
+    assert b"X-Consul-Effective-Consistency: leader\r\n" in response.head
+    first = json.loads(response.body)[0]
+    assert response.body.startswith(
         b'[{"Node":{"ID":"","Node":"n1","Address":"1.1.1.1","Datacenter":"dc1",'
         b'"TaggedAddresses":null,"Meta":null,"CreateIndex":5,"ModifyIndex":5},'
         b'"Service":{"ID":"web","Service":"web","Tags":[],"Address":"","Meta":null,"Port":80,'
@@ -320,30 +320,30 @@ def test_health_service_shape_and_filter() -> None:
 
 def test_encodings_are_shared_and_never_stale() -> None:
     api, agent = make()
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[web_instance()], **META
     )
     first = get(api, "/v1/health/service/web")
     assert get(api, "/v1/health/service/web?index=3&token=x").body is first.body
     # The same index, but other content: as after a restore.
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[web_instance(tags=["new"])], **META
     )
     assert b'"Tags":["new"]' in get(api, "/v1/health/service/web").body
 
 
-def test_responses_older_than_max_stale_are_asked_of_the_leader() -> None:
+def test_responses_older_than_max_stale_are_requested_from_the_leader() -> None:
     api, agent = make()
-    agent.answers[methods.CATALOG_LIST_NODES] = c.IndexedNodes(last_contact_ns=10**10, **META)
-    answer = get(api, "/v1/catalog/nodes?max_stale=5s")
+    agent.responses[methods.CATALOG_LIST_NODES] = c.IndexedNodes(last_contact_ns=10**10, **META)
+    response = get(api, "/v1/catalog/nodes?max_stale=5s")
     assert [call[1].allow_stale for call in agent.calls] == [True, False]
-    assert b"X-Consul-Lastcontact: 10000\r\n" in answer.head
-    assert answer.body == b"[]"
+    assert b"X-Consul-Lastcontact: 10000\r\n" in response.head
+    assert response.body == b"[]"
 
 
 def test_federation_states() -> None:
     api, agent = make()
-    agent.answers[methods.FEDERATION_STATE_GET] = f.FederationStateResponse(
+    agent.responses[methods.FEDERATION_STATE_GET] = f.FederationStateResponse(
         state=dc1_state(), **META
     )
     assert get(api, "/v1/internal/federation-state/dc1").body == (
@@ -353,11 +353,11 @@ def test_federation_states() -> None:
     )
     request = agent.calls[-1][1]
     assert (request.datacenter, request.target_datacenter) == ("dc1", "dc1")
-    agent.answers[methods.FEDERATION_STATE_GET] = f.FederationStateResponse(**META)
+    agent.responses[methods.FEDERATION_STATE_GET] = f.FederationStateResponse(**META)
     assert get(api, "/v1/internal/federation-state/dc9").status == 404
-    agent.answers[methods.FEDERATION_STATE_LIST] = f.IndexedFederationStates(**META)
+    agent.responses[methods.FEDERATION_STATE_LIST] = f.IndexedFederationStates(**META)
     assert get(api, "/v1/internal/federation-states").body == b"[]"
-    agent.answers[methods.FEDERATION_STATE_LIST_MESH_GATEWAYS] = (
+    agent.responses[methods.FEDERATION_STATE_LIST_MESH_GATEWAYS] = (
         c.DatacenterIndexedCheckServiceNodes(
             datacenter_nodes={"dc2": [web_instance()], "dc1": None}, **META
         )
@@ -370,10 +370,10 @@ def test_federation_states() -> None:
 
 def test_gzip_and_configured_headers() -> None:
     api, _ = make(response_headers={"X-Frame-Options": "DENY"}, translate_wan_addrs=True)
-    answer = get(api, "/v1/agent/members", Accept_Encoding="br, gzip;q=0.5")
-    assert json.loads(gzip.decompress(answer.body))[0]["Name"] == "n1"
-    assert b"Content-Encoding: gzip\r\n" in answer.head
-    assert b"X-Frame-Options: DENY\r\nX-Consul-Translate-Addresses: true\r\n" in answer.head
+    response = get(api, "/v1/agent/members", Accept_Encoding="br, gzip;q=0.5")
+    assert json.loads(gzip.decompress(response.body))[0]["Name"] == "n1"
+    assert b"Content-Encoding: gzip\r\n" in response.head
+    assert b"X-Frame-Options: DENY\r\nX-Consul-Translate-Addresses: true\r\n" in response.head
     plain = get(api, "/v1/agent/members", Accept_Encoding="gzip;q=0")
     assert b"Content-Encoding" not in plain.head
 
@@ -386,7 +386,7 @@ def test_filters_that_make_no_sense_are_refused() -> None:
 def test_metrics_count_requests() -> None:
     api, _ = make(prometheus_retention_time_s=60.0)
     get(api, "/v1/kv/a")
-    names = [one["Name"] for one in json.loads(get(api, "/v1/agent/metrics").body)["Samples"]]
+    names = [metric["Name"] for metric in json.loads(get(api, "/v1/agent/metrics").body)["Samples"]]
     assert "consul.api.http" in names
     exposition = get(api, "/v1/agent/metrics?format=prometheus").body
     assert b'consul_api_http_count{method="GET",path="v1_kv_"} 1' in exposition
@@ -404,18 +404,18 @@ def test_write_access_and_blocked_endpoints() -> None:
 def test_keys_that_are_not_utf8_do_not_break_json() -> None:
     api, _ = make(disable_http_unprintable_char_filter=True)
     assert put(api, "/v1/kv/%ff", b"x").status == 200
-    answer = get(api, "/v1/kv/%ff")
-    assert answer.status == 200
-    assert json.loads(answer.body)[0]["Key"] == "\ufffd"
+    response = get(api, "/v1/kv/%ff")
+    assert response.status == 200
+    assert json.loads(response.body)[0]["Key"] == "\ufffd"
 
 
 async def test_a_key_that_a_transaction_made_can_be_deleted() -> None:
     api, _ = make()
     assert put(api, "/v1/kv/a%09b", b"x").status == 400
-    assert (await ask(api, "DELETE", "/v1/kv/a%09b")).status == 200
+    assert (await send_request(api, "DELETE", "/v1/kv/a%09b")).status == 200
 
 
-def test_work_is_done_in_the_name_of_who_asks() -> None:
+def test_work_is_done_on_behalf_of_its_client() -> None:
     class Agent(FakeAgent):
         def try_rpc(self, method: Method, request: Any) -> Any | None:
             seen.append(client.get())
@@ -433,7 +433,7 @@ def test_work_is_done_in_the_name_of_who_asks() -> None:
 
 def test_an_agent_that_has_too_much_to_do_says_so_with_503() -> None:
     api, agent = make()
-    agent.answers[methods.CATALOG_LIST_NODES] = BusyError()
+    agent.responses[methods.CATALOG_LIST_NODES] = BusyError()
     response = get(api, "/v1/catalog/nodes")
     assert (response.status, response.body) == (503, OverloadedError.MESSAGE.encode())
 
@@ -443,7 +443,7 @@ def test_an_agent_that_has_too_much_to_do_says_so_with_503() -> None:
 )
 def test_requests_beyond_the_limits_of_a_server_have_consuls_status(text: str, status: int) -> None:
     api, agent = make()
-    agent.answers[methods.CATALOG_LIST_NODES] = remote_error(text)
+    agent.responses[methods.CATALOG_LIST_NODES] = remote_error(text)
     response = get(api, "/v1/catalog/nodes")
     assert (response.status, response.body) == (status, text.encode())
 

@@ -18,8 +18,8 @@ from proconsul.interfaces.http.routes import routes
 from proconsul.reads.agent_cache.types import CacheType
 from proconsul.runtime.clients import ANONYMOUS, client
 from tests.support.blocking import run_blocking
-from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.http_requests import get, make, put, send_request
 from tests.support.line_counts import Lines
 
 ITEMS = 12_000
@@ -31,22 +31,24 @@ SERVICE = "/v1/agent/service/register"
 
 
 async def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
-    """Returns the lines of the busiest turn. The request is sent before, so that imports do not count."""
+    """Returns the lines of the busiest loop iteration. A first request keeps imports out of the count."""
     lines, agent = Lines("util/nesting.py"), FakeAgent()  # that is a part of parsing
-    agent.answers = defaultdict(PermissionDeniedError)
+    agent.responses = defaultdict(PermissionDeniedError)
     api, _ = make(agent, acl_enabled=True)
     text = "" if body is None else json.dumps(body)
-    await ask(api, method, target, text, **headers)
-    return await lines.busiest_iteration(ask(api, method, target, text, **headers))
+    await send_request(api, method, target, text, **headers)
+    return await lines.busiest_iteration(send_request(api, method, target, text, **headers))
 
 
 def survives(method: str, target: str, body: Any) -> bool:
     """Returns True if the request ends without an unexpected exception."""
     agent: Any = FakeAgent()
-    agent.answers = defaultdict(PermissionDeniedError)
+    agent.responses = defaultdict(PermissionDeniedError)
     agent.connect = Mock(authorize=Mock(side_effect=PermissionDeniedError))
     with patch("proconsul.interfaces.http.api.log") as log:
-        run_blocking(ask(make(agent, acl_enabled=True)[0], method, target, json.dumps(body)))
+        run_blocking(
+            send_request(make(agent, acl_enabled=True)[0], method, target, json.dumps(body))
+        )
     return not log.exception.called
 
 
@@ -121,9 +123,9 @@ async def test_long_parameters_and_headers_are_not_walked(
 @pytest.mark.parametrize("item", [{"Datacenters": [[]] * 3000}, {f"k{n}": 1 for n in range(3000)}])
 def test_an_error_about_a_config_entry_is_shorter_than_the_entry(item: dict[str, Any]) -> None:
     entry = {"Kind": "service-resolver", "Name": "x", "Failover": {"A" * 16_000: item}}
-    answer = put(make()[0], "/v1/config", entry)
-    assert answer.status == 400
-    assert len(answer.body) < 8000
+    response = put(make()[0], "/v1/config", entry)
+    assert response.status == 400
+    assert len(response.body) < 8000
 
 
 @given(

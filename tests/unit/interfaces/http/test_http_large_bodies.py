@@ -14,8 +14,8 @@ from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, UNPRIVILEGED_BYTES_MAX, HttpApi
 from proconsul.net.http import Request
 from proconsul.rpc import methods
-from tests.support.http_asking import ask, make
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.http_requests import make, send_request
 
 MEMORY_BYTES_MAX = 48 << 20
 
@@ -53,7 +53,7 @@ BODIES = {
 @pytest.fixture
 def api() -> HttpApi:
     api, agent = make(acl_enabled=True)
-    agent.answers = dict.fromkeys((methods.CATALOG_REGISTER, methods.CONFIG_ENTRY_APPLY), None)
+    agent.responses = dict.fromkeys((methods.CATALOG_REGISTER, methods.CONFIG_ENTRY_APPLY), None)
     return api
 
 
@@ -67,15 +67,15 @@ async def test_a_hostile_body_is_decoded_on_a_thread(api: HttpApi, name: str) ->
 async def test_a_hostile_body_takes_little_memory(api: HttpApi, name: str) -> None:
     target, body = BODIES[name]
     tracemalloc.start()
-    await ask(api, "PUT", target, body)
+    await send_request(api, "PUT", target, body)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < MEMORY_BYTES_MAX
 
 
 async def test_more_values_than_any_real_request_has_are_refused_undecoded(api: HttpApi) -> None:
-    answer = await ask(api, "PUT", REGISTER, b'{"Checks":[%b{}]}' % (b"{}," * 300_000))
-    assert (answer.status, answer.body) == (
+    response = await send_request(api, "PUT", REGISTER, b'{"Checks":[%b{}]}' % (b"{}," * 300_000))
+    assert (response.status, response.body) == (
         400, b"Request decode failed: the request expands to more than 524288 values",
     )  # fmt: skip
 
@@ -89,8 +89,8 @@ def test_large_bodies_are_refused_before_they_are_sent(api: HttpApi) -> None:
 
 
 async def test_large_bodies_of_unknown_length_are_refused_undecoded(api: HttpApi) -> None:
-    answer = await ask(api, "PUT", REGISTER, b" " * (BODY_BYTES_MAX + 1))
-    assert answer.status == 413
+    response = await send_request(api, "PUT", REGISTER, b" " * (BODY_BYTES_MAX + 1))
+    assert response.status == 413
 
 
 @pytest.mark.parametrize(
@@ -101,37 +101,37 @@ async def test_large_bodies_of_unknown_length_are_refused_undecoded(api: HttpApi
 @pytest.mark.parametrize(
     "body", [b"x" * (UNPRIVILEGED_BYTES_MAX + 1), b"{}," * 2000], ids=["bytes", "values"]
 )
-async def test_a_large_body_is_decoded_only_for_who_may_write(
+async def test_a_large_body_is_decoded_only_for_tokens_that_may_write(
     body: bytes, authorizer: Authorizer | Exception, error: bytes
 ) -> None:
     agent = Guarded(authorizer)
     api, _ = make(agent, acl_enabled=True)
-    answer = await ask(api, "PUT", REGISTER, body)
-    assert (answer.status, answer.body) == (403, error)
+    response = await send_request(api, "PUT", REGISTER, body)
+    assert (response.status, response.body) == (403, error)
 
 
 class Guarded(FakeAgent):
     """An agent that knows one response to all tokens."""
 
-    def __init__(self, answer: Authorizer | Exception) -> None:
+    def __init__(self, response: Authorizer | Exception) -> None:
         super().__init__()
-        self.answer = answer
+        self.result = response
 
     async def authorizer(self, token: str) -> Authorizer:
-        if isinstance(self.answer, Exception):
-            raise self.answer
-        return self.answer
+        if isinstance(self.result, Exception):
+            raise self.result
+        return self.result
 
 
-async def test_what_bodies_expand_to_is_limited_over_all_connections(
+async def test_the_decoded_size_of_bodies_is_limited_over_all_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 32 << 20)
     api, _ = make()
 
     async def statuses(count: int) -> list[int]:
-        asked = (ask(api, "PUT", *BODIES["no routes"]) for _ in range(count))
-        return sorted(answer.status for answer in await asyncio.gather(*asked))
+        requests = (send_request(api, "PUT", *BODIES["no routes"]) for _ in range(count))
+        return sorted(response.status for response in await asyncio.gather(*requests))
 
     assert await statuses(4) == [400, 400, 503, 503]
     assert await statuses(1) == [400]

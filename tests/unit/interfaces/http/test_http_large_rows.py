@@ -15,8 +15,8 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import gateways
 from proconsul.rpc import methods
-from tests.support.http_asking import get, make
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.http_requests import get, make
 
 CHECKS = [c.HealthCheck(check_id=str(number), status=c.PASSING) for number in range(1000)]
 PAIRS = {str(number): "" for number in range(1024)}
@@ -33,7 +33,7 @@ def read(agent: Any, path: str) -> Any:
 def test_passing_instances_are_chosen_by_all_of_their_checks() -> None:
     agent, failing = FakeAgent(), [*CHECKS, c.HealthCheck(status=c.CRITICAL)]
     rows = [c.CheckServiceNode(checks=failing)] * 64
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
     shown = read(agent, "/v1/health/service/web?passing")
     assert shown == []
 
@@ -41,7 +41,7 @@ def test_passing_instances_are_chosen_by_all_of_their_checks() -> None:
 def test_the_hosts_of_a_gateway_are_collected() -> None:
     agent, link = FakeAgent(), gateways.GatewayService(port=80, hosts=list(PAIRS))
     dump = [gateways.ServiceInfo(gateway_service=link)] * 64
-    agent.answers[methods.INTERNAL_GATEWAY_SERVICE_DUMP] = gateways.IndexedServiceDump(dump=dump)
+    agent.responses[methods.INTERNAL_GATEWAY_SERVICE_DUMP] = gateways.IndexedServiceDump(dump=dump)
     shown = read(agent, "/v1/internal/ui/gateway-services-nodes/ingress")
     assert len(shown[0]["GatewayConfig"]["Addresses"]) == 1024
 

@@ -34,8 +34,8 @@ from proconsul.interfaces.http.json_body import Row, Rows, encode_json
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime import encoder
-from tests.support.http_asking import ask, make
 from tests.support.http_fake_agent import META, FakeAgent, dc1_state, web_instance
+from tests.support.http_requests import make, send_request
 
 COUNT = 300
 
@@ -59,9 +59,9 @@ def agent() -> FakeAgent:
         )
         for n in many
     ]
-    services = [replace(one.service, id=named(n)) for n, one in enumerate(instances)]
-    by_id = {one.id: one for one in services}
-    checks = [check for one in instances for check in one.checks or ()]
+    services = [replace(instance.service, id=named(n)) for n, instance in enumerate(instances)]
+    by_id = {service.id: service for service in services}
+    checks = [check for instance in instances for check in instance.checks or ()]
     node = instances[0].node
     info = c.NodeInfo(node="n1", services=services, checks=checks)
     gateway = g.GatewayService(gateway=c.ServiceName("g"), service=c.ServiceName("web"), port=80)
@@ -71,12 +71,14 @@ def agent() -> FakeAgent:
         named(n): DirEntry.of(named(n), bytes([n % 256]) * n, session="s" if n % 2 else "")
         for n in many
     }
-    for one in services:
-        found.local.add_service(one)
+    for service in services:
+        found.local.add_service(service)
     for n in many:
         found.local.add_check(replace(checks[n], check_id=named(n)), now=0)
-    found.answers = {
-        methods.CATALOG_LIST_NODES: c.IndexedNodes(nodes=[one.node for one in instances], **META),
+    found.responses = {
+        methods.CATALOG_LIST_NODES: c.IndexedNodes(
+            nodes=[instance.node for instance in instances], **META
+        ),
         methods.CATALOG_LIST_SERVICES: c.IndexedServices(
             services={named(n): ["<"] for n in many}, **META
         ),
@@ -100,8 +102,8 @@ def agent() -> FakeAgent:
         methods.INTERNAL_NODE_INFO: c.IndexedNodeDump(dump=[info], **META),
         methods.INTERNAL_SERVICE_DUMP: c.IndexedCheckServiceNodes(
             nodes=[
-                replace(one, service=replace(one.service, service=named(n)))
-                for n, one in enumerate(instances)
+                replace(instance, service=replace(instance.service, service=named(n)))
+                for n, instance in enumerate(instances)
             ],
             **META,
         ),
@@ -134,7 +136,7 @@ def agent() -> FakeAgent:
             entries=tuple(e.ServiceConfigEntry(name=named(n)) for n in many), **META
         ),
         methods.TXN_READ: x.TxnReadResponse(
-            results=[x.TxnResult(kv=one) for one in found.entries.values()], **META
+            results=[x.TxnResult(kv=entry) for entry in found.entries.values()], **META
         ),
     }
     return found
@@ -160,20 +162,20 @@ async def test_chunks_joined_are_what_one_buffer_would_be(
 ) -> None:
     target = path + ("&" if "?" in path else "?") + "pretty" if pretty else path
     api, _ = make(agent(), acl_enabled=True)
-    long = await ask(api, "GET", target)
+    long = await send_request(api, "GET", target)
     monkeypatch.setattr(encoder, "SHORT_ROWS", 1 << 30)
     monkeypatch.setattr(encoder, "SHORT_BYTES", 1 << 30)
     api, _ = make(agent(), acl_enabled=True)
-    short = await ask(api, "GET", target)
+    short = await send_request(api, "GET", target)
     assert long.status == 200
     assert long.chunks
     assert whole(long) == whole(short)
     assert long.head == short.head
 
 
-async def test_a_transaction_that_reads_much_answers_in_chunks() -> None:
+async def test_a_transaction_that_reads_much_responds_in_chunks() -> None:
     api, _ = make(agent())
-    response = await ask(api, "PUT", "/v1/txn", '[{"KV":{"Verb":"get-tree","Key":""}}]')
+    response = await send_request(api, "PUT", "/v1/txn", '[{"KV":{"Verb":"get-tree","Key":""}}]')
     assert response.chunks
     assert whole(response).startswith(b'{"Results":[{"KV":{"LockIndex":0,"Key":"\\u003cn0')
 
@@ -215,16 +217,16 @@ def test_text_that_is_not_utf_8_is_replaced_in_long_responses_too() -> None:
 async def test_concurrent_equal_requests_share_one_encoding(path: str) -> None:
     found = agent()
     api, _ = make(found)
-    first, *others = await asyncio.gather(*(ask(api, "GET", path) for _ in range(20)))
-    assert all(one.chunks is first.chunks for one in others)
+    first, *others = await asyncio.gather(*(send_request(api, "GET", path) for _ in range(20)))
+    assert all(item.chunks is first.chunks for item in others)
 
 
 async def test_a_response_is_made_again_if_the_client_that_it_was_made_for_has_gone() -> None:
     found = agent()
     found.entries = {f"{n:05}": DirEntry.of(f"{n:05}", b"x") for n in range(20_000)}
     api, _ = make(found)
-    first = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
-    second = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
+    first = asyncio.create_task(send_request(api, "GET", "/v1/kv/?recurse"))
+    second = asyncio.create_task(send_request(api, "GET", "/v1/kv/?recurse"))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert not first.done()
@@ -235,33 +237,36 @@ async def test_a_response_is_made_again_if_the_client_that_it_was_made_for_has_g
 async def test_an_equal_index_with_other_rows_is_another_response() -> None:
     found = agent()
     api, _ = make(found)
-    before = whole(await ask(api, "GET", "/v1/catalog/nodes"))
-    nodes = found.answers[methods.CATALOG_LIST_NODES].nodes
+    before = whole(await send_request(api, "GET", "/v1/catalog/nodes"))
+    nodes = found.responses[methods.CATALOG_LIST_NODES].nodes
     less = c.IndexedNodes(nodes=[*nodes[1:], c.Node(node="other")], **META)
-    found.answers[methods.CATALOG_LIST_NODES] = less
-    after = whole(await ask(api, "GET", "/v1/catalog/nodes"))
+    found.responses[methods.CATALOG_LIST_NODES] = less
+    after = whole(await send_request(api, "GET", "/v1/catalog/nodes"))
     assert after != before
     assert b'"other"' in after
 
 
 async def test_large_bodies_are_compressed_on_a_thread_once_for_all() -> None:
     api, _ = make(agent())
-    plain_body = whole(await ask(api, "GET", "/v1/health/service/web"))
+    plain_body = whole(await send_request(api, "GET", "/v1/health/service/web"))
     packed = await asyncio.gather(
-        *(ask(api, "GET", "/v1/health/service/web", accept_encoding="gzip") for _ in range(5))
+        *(
+            send_request(api, "GET", "/v1/health/service/web", accept_encoding="gzip")
+            for _ in range(5)
+        )
     )
-    for one in packed:
-        assert gzip.decompress(whole(one)) == plain_body
-        assert b"Content-Encoding: gzip\r\n" in one.head
-        assert one.chunks is packed[0].chunks
+    for item in packed:
+        assert gzip.decompress(whole(item)) == plain_body
+        assert b"Content-Encoding: gzip\r\n" in item.head
+        assert item.chunks is packed[0].chunks
 
 
 async def test_few_rows_with_large_values_are_many_bytes() -> None:
     found = FakeAgent()
     found.entries = {key: DirEntry.of(key, bytes(200_000)) for key in "abc"}
     api, _ = make(found)
-    assert (await ask(api, "GET", "/v1/kv/?recurse")).chunks
-    assert (await ask(api, "GET", "/v1/kv/a?recurse")).body
+    assert (await send_request(api, "GET", "/v1/kv/?recurse")).chunks
+    assert (await send_request(api, "GET", "/v1/kv/a?recurse")).body
 
 
 async def test_responses_that_cannot_be_compressed_in_time_are_sent_as_they_are(
@@ -270,17 +275,17 @@ async def test_responses_that_cannot_be_compressed_in_time_are_sent_as_they_are(
     """While they wait they are in memory, and nobody counts them."""
     monkeypatch.setattr(compression, "QUEUED_BYTES_MAX", 150_000)
     compressor = Compressor()
-    answers = [Response(200, bytes([number]) * 100_000) for number in range(5)]
-    await asyncio.gather(*map(compressor.compress_long, answers))
-    assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
-    await compressor.compress_long(answers[4])
-    assert answers[4].chunks
+    responses = [Response(200, bytes([number]) * 100_000) for number in range(5)]
+    await asyncio.gather(*map(compressor.compress_long, responses))
+    assert [len(response.body) for response in responses] == [0, 0, 100_000, 100_000, 100_000]
+    await compressor.compress_long(responses[4])
+    assert responses[4].chunks
 
 
 async def test_long_queries_are_not_kept_with_their_responses() -> None:
     api, _ = make(agent())
     for _ in range(2):
-        await ask(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000)
+        await send_request(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000)
     assert len(repr(list(api._encoder._entries))) < 200
 
 
@@ -305,14 +310,14 @@ async def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
     instance, dump = web_instance(tags), c.IndexedNodeDump(dump=[c.NodeInfo(checks=checks)])
     found.local.add_service(instance.service)
     found.local.add_checks(checks, "", now=0)
-    found.answers = {
+    found.responses = {
         methods.HEALTH_SERVICE_NODES: c.IndexedCheckServiceNodes(
             nodes=[instance, replace(instance, checks=checks)] * 2
         ),
         methods.INTERNAL_NODE_DUMP: dump,
         methods.INTERNAL_NODE_INFO: dump,
     }
-    response = await ask(make(found)[0], "GET", f"/v1/{path}{query}")
+    response = await send_request(make(found)[0], "GET", f"/v1/{path}{query}")
     assert max(map(len, response.chunks)) < 250_000
     monkeypatch.setattr("proconsul.interfaces.http.json_body.is_large_row", lambda _: False)
-    assert whole(response) == whole(await ask(make(found)[0], "GET", f"/v1/{path}{query}"))
+    assert whole(response) == whole(await send_request(make(found)[0], "GET", f"/v1/{path}{query}"))

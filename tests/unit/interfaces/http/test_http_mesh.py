@@ -23,8 +23,8 @@ from proconsul.domain.mesh.discovery_chain.types import (
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc import methods
-from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import META, FakeAgent
+from tests.support.http_requests import get, make, put, send_request
 
 IXN = "/v1/connect/intentions"
 ENTRY = from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"}).normalize()
@@ -32,7 +32,7 @@ ENTRY = from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"}
 
 def test_an_entry_is_written() -> None:
     api, agent = make()
-    agent.answers[methods.CONFIG_ENTRY_APPLY] = True
+    agent.responses[methods.CONFIG_ENTRY_APPLY] = True
     body = {"kind": "proxy-defaults", "config": {"n": 1}}
     assert put(api, "/v1/config?dc=dc2&cas=0&token=t", body).body == b"true"
     ((_, request),) = agent.calls
@@ -57,56 +57,56 @@ def test_an_entry_is_written() -> None:
 )  # fmt: skip
 def test_bodies_that_mean_nothing(target: str, body: Any, status: int, text: bytes) -> None:
     api, agent = make()
-    answer = put(api, target, body)
-    assert (answer.status, answer.body) == (status, text)
+    response = put(api, target, body)
+    assert (response.status, response.body) == (status, text)
     assert agent.calls == []
 
 
 async def test_entries_are_read_and_deleted() -> None:
     api, agent = make()
-    agent.answers[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(entry=ENTRY, **META)
-    answer = get(api, "/v1/config/service-defaults/a/b?stale")
-    assert json.loads(answer.body)["Protocol"] == "http"
-    assert b"X-Consul-Index: 7" in answer.head
+    agent.responses[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(entry=ENTRY, **META)
+    response = get(api, "/v1/config/service-defaults/a/b?stale")
+    assert json.loads(response.body)["Protocol"] == "http"
+    assert b"X-Consul-Index: 7" in response.head
     request = agent.calls[-1][1]
     assert (request.kind, request.name, request.allow_stale) == ("service-defaults", "a/b", True)
-    agent.answers[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(**META)
-    answer = get(api, "/v1/config/service-defaults/web")
-    assert (answer.status, answer.body) == (
+    agent.responses[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(**META)
+    response = get(api, "/v1/config/service-defaults/web")
+    assert (response.status, response.body) == (
         404, b'Config entry not found for "service-defaults" / "web"',
     )  # fmt: skip
-    agent.answers[methods.CONFIG_ENTRY_LIST] = IndexedConfigEntries(entries=(ENTRY,), **META)
+    agent.responses[methods.CONFIG_ENTRY_LIST] = IndexedConfigEntries(entries=(ENTRY,), **META)
     assert [row["Name"] for row in json.loads(get(api, "/v1/config/service-defaults").body)] == [
         "web"
     ]
-    agent.answers[methods.CONFIG_ENTRY_DELETE] = None
-    answer = await ask(api, "DELETE", "/v1/config/service-defaults/web")
-    assert (answer.status, answer.body) == (200, b"{}")
+    agent.responses[methods.CONFIG_ENTRY_DELETE] = None
+    response = await send_request(api, "DELETE", "/v1/config/service-defaults/web")
+    assert (response.status, response.body) == (200, b"{}")
     assert agent.calls[-1][1].entry.name == "web"
     for path, status in (("/v1/config/service-defaults", 404), ("/v1/config/x/y", 400)):
-        assert (await ask(api, "DELETE", path)).status == status
+        assert (await send_request(api, "DELETE", path)).status == status
 
 
 def with_intention() -> tuple[Any, FakeAgent, ixn.Intention]:
     api, agent = make()
-    one = ixn.Intention(id="i", source_name="a", destination_name="b", action="allow")
-    one = ixn.with_hash(ixn.completed(one.created(10**18)))
-    agent.answers[methods.INTENTION_APPLY] = "i"
-    agent.answers[methods.INTENTION_GET] = ixn.IndexedIntentions(intentions=[one], **META)
-    agent.answers[methods.INTENTION_LIST] = ixn.IndexedIntentions(intentions=[one], **META)
-    return api, agent, one
+    intention = ixn.Intention(id="i", source_name="a", destination_name="b", action="allow")
+    intention = ixn.with_hash(ixn.completed(intention.created(10**18)))
+    agent.responses[methods.INTENTION_APPLY] = "i"
+    agent.responses[methods.INTENTION_GET] = ixn.IndexedIntentions(intentions=[intention], **META)
+    agent.responses[methods.INTENTION_LIST] = ixn.IndexedIntentions(intentions=[intention], **META)
+    return api, agent, intention
 
 
 async def test_intentions() -> None:
     api, agent, _ = with_intention()
     body = json.dumps({"SourceName": "a", "SourceNS": "*", "Hash": "x", "CreatedAt": "y"})
-    answer = await ask(api, "POST", IXN, body)
-    assert json.loads(answer.body) == {"ID": "i"}
+    response = await send_request(api, "POST", IXN, body)
+    assert json.loads(response.body) == {"ID": "i"}
     request = agent.calls[-1][1]
     assert (request.op, request.intention.source_namespace) == ("create", "*")
     put(api, f"{IXN}/i", "{}")
     assert (agent.calls[-1][1].op, agent.calls[-1][1].intention.id) == ("update", "i")
-    assert (await ask(api, "DELETE", f"{IXN}/i")).body == b"true"
+    assert (await send_request(api, "DELETE", f"{IXN}/i")).body == b"true"
     shown = json.loads(get(api, f"{IXN}/i").body)
     assert list(shown)[:4] == ["ID", "Description", "SourceNS", "SourceName"]
     assert shown["CreatedAt"] == "2001-09-09T01:46:40Z"
@@ -117,25 +117,25 @@ async def test_intentions() -> None:
 def test_intentions_that_are_not_there() -> None:
     api, agent, _ = with_intention()
     for text, status in (("Intention not found", 404), ("index error: UUID must", 400), ("x", 500)):
-        agent.answers[methods.INTENTION_GET] = remote_error(text)
-        answer = get(api, f"{IXN}/i")
-        assert answer.status == status
-        assert answer.body.endswith(text.encode())
+        agent.responses[methods.INTENTION_GET] = remote_error(text)
+        response = get(api, f"{IXN}/i")
+        assert response.status == status
+        assert response.body.endswith(text.encode())
 
 
 def test_matches_and_checks() -> None:
-    api, agent, one = with_intention()
-    agent.answers[methods.INTENTION_MATCH] = ixn.IndexedIntentionMatches(
-        matches=[[one], None], **META
+    api, agent, intention = with_intention()
+    agent.responses[methods.INTENTION_MATCH] = ixn.IndexedIntentionMatches(
+        matches=[[intention], None], **META
     )
     found = json.loads(get(api, f"{IXN}/match?by=source&name=z&name=n/a").body)
     assert list(found) == ["n/a", "z"], "in the order of Go's maps"
     assert (found["n/a"], len(found["z"])) == (None, 1)
     entries = agent.calls[-1][1].match.entries
     assert [(e.namespace, e.name) for e in entries] == [("default", "z"), ("n", "a")]
-    agent.answers[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
-    answer = get(api, f"{IXN}/check?source=n/a&destination=b")
-    assert answer.body == b'{"Allowed":true}'
+    agent.responses[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
+    response = get(api, f"{IXN}/check?source=n/a&destination=b")
+    assert response.body == b'{"Allowed":true}'
     query = agent.calls[-2][1].check
     assert (query.source_namespace, query.source_name, query.source_type) == ("n", "a", "consul")
     for path in ("match", "match?by=x&name=a", "match?by=source", "match?by=source&name=a/b/c",
@@ -149,33 +149,35 @@ async def test_chains() -> None:
     chain = CompiledDiscoveryChain(
         "a", "default", "dc1", "", "tcp", "resolver:a", {"resolver:a": node}
     )
-    agent.answers[methods.DISCOVERY_CHAIN_GET] = DiscoveryChainResponse(chain=chain, **META)
+    agent.responses[methods.DISCOVERY_CHAIN_GET] = DiscoveryChainResponse(chain=chain, **META)
     found = json.loads(get(api, "/v1/discovery-chain/a?compile-dc=dc2").body)["Chain"]
     assert found["Nodes"]["resolver:a"]["Resolver"] == {
         "ConnectTimeout": "5s", "Default": True, "Target": "t",
     }  # fmt: skip
     assert agent.calls[-1][1].evaluate_in_datacenter == "dc2"
     body = json.dumps({"override_connect_timeout": "7s", "OverrideMeshGateway": {"Mode": "local"}})
-    assert (await ask(api, "POST", "/v1/discovery-chain/a", body)).status == 200
+    assert (await send_request(api, "POST", "/v1/discovery-chain/a", body)).status == 200
     request = agent.calls[-1][1]
     assert (request.override_connect_timeout_ns, request.override_mesh_gateway.mode) == (
         7 * 10**9,
         "local",
     )
     wrong = json.dumps({"OverrideMeshGateway": {"Mode": "x"}})
-    answer = await ask(api, "POST", "/v1/discovery-chain/a", wrong)
-    assert (answer.status, answer.body) == (400, b"Invalid OverrideMeshGateway.Mode parameter")
+    response = await send_request(api, "POST", "/v1/discovery-chain/a", wrong)
+    assert (response.status, response.body) == (400, b"Invalid OverrideMeshGateway.Mode parameter")
     assert get(api, "/v1/discovery-chain/").status == 400
 
 
 def test_services_behind_gateways() -> None:
     api, agent = make()
     row = GatewayService(ServiceName("g"), ServiceName("s"), "ingress-gateway", 80, "http")
-    agent.answers[methods.CATALOG_GATEWAY_SERVICES] = IndexedGatewayServices(services=[row], **META)
+    agent.responses[methods.CATALOG_GATEWAY_SERVICES] = IndexedGatewayServices(
+        services=[row], **META
+    )
     assert json.loads(get(api, "/v1/catalog/gateway-services/g").body) == [
         {"Gateway": {"Name": "g"}, "Service": {"Name": "s"}, "GatewayKind": "ingress-gateway",
          "Port": 80, "Protocol": "http", "CreateIndex": 0, "ModifyIndex": 0},
     ]  # fmt: skip
-    agent.answers[methods.CATALOG_GATEWAY_SERVICES] = IndexedGatewayServices(**META)
+    agent.responses[methods.CATALOG_GATEWAY_SERVICES] = IndexedGatewayServices(**META)
     assert get(api, "/v1/catalog/gateway-services/x").body == b"null"
     assert get(api, "/v1/catalog/gateway-services/").status == 400

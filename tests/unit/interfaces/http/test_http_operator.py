@@ -68,13 +68,13 @@ def api(agent: _Agent) -> HttpApi:
     return build_api(agent, runtime_config())
 
 
-async def ask(
+async def send_request(
     api: HttpApi, method: str, target: str, body: bytes = b"", spool: Any = None
 ) -> Response:
     request = Request(method, target.encode(), ("127.0.0.1", 5))
     request.body, request.spool = body, spool
-    answer = api(request)
-    found = answer if isinstance(answer, Response) else await answer
+    response = api(request)
+    found = response if isinstance(response, Response) else await response
     if found.stream is not None:
         found.body = b"".join([part async for part in found.stream])
     return found
@@ -86,11 +86,11 @@ async def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
         id="i", name="n", address="a:1", serf_status=4, version="1.8.7", leader=True,
         last_contact_ns=1_500_000, last_term=2, last_index=3, voter=True, raw_stable_since=when,
     )  # fmt: skip
-    agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(servers=[row])
-    answer = await ask(api, "GET", "/v1/operator/autopilot/health?dc=dc2")
+    agent.responses[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(servers=[row])
+    response = await send_request(api, "GET", "/v1/operator/autopilot/health?dc=dc2")
     assert agent.calls[-1][1].datacenter == "dc2"
-    assert answer.status == 429
-    assert json.loads(answer.body) == {
+    assert response.status == 429
+    assert json.loads(response.body) == {
         "Healthy": False,
         "FailureTolerance": 0,
         "Servers": [
@@ -102,42 +102,44 @@ async def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
             }
         ],
     }  # fmt: skip
-    agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(healthy=True)
-    assert (await ask(api, "GET", "/v1/operator/autopilot/health")).status == 200
+    agent.responses[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(healthy=True)
+    assert (await send_request(api, "GET", "/v1/operator/autopilot/health")).status == 200
 
 
 async def test_peers_are_removed(agent: _Agent, api: HttpApi) -> None:
-    agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = None
-    agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS] = None
-    assert (await ask(api, "DELETE", "/v1/operator/raft/peer?id=x&token=t")).status == 200
+    agent.responses[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = None
+    agent.responses[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS] = None
+    assert (await send_request(api, "DELETE", "/v1/operator/raft/peer?id=x&token=t")).status == 200
     assert agent.calls[-1] == (
         methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID,
         op.RaftRemovePeerRequest(datacenter="dc1", id="x", token="t"),
     )
-    assert (await ask(api, "DELETE", "/v1/operator/raft/peer?address=1.2.3.4:5&dc=d")).status == 200
+    assert (
+        await send_request(api, "DELETE", "/v1/operator/raft/peer?address=1.2.3.4:5&dc=d")
+    ).status == 200
     assert agent.calls[-1][1].address == "1.2.3.4:5"
-    agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = DomainError('id "x" was not found')
-    answer = await ask(api, "DELETE", "/v1/operator/raft/peer?id=x")
-    assert (answer.status, answer.body) == (500, b'id "x" was not found')
+    agent.responses[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = DomainError('id "x" was not found')
+    response = await send_request(api, "DELETE", "/v1/operator/raft/peer?id=x")
+    assert (response.status, response.body) == (500, b'id "x" was not found')
 
 
 async def test_autopilot_is_set(agent: _Agent, api: HttpApi) -> None:
-    agent.answers[methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION] = False
+    agent.responses[methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION] = False
     body = b'{"MaxTrailingLogs":9,"LastContactThreshold":"1s","ModifyIndex":3}'
     path = "/v1/operator/autopilot/configuration"
-    assert (await ask(api, "PUT", path, body)).body == b"true"
-    assert (await ask(api, "PUT", path + "?cas=7", body)).body == b"false"
+    assert (await send_request(api, "PUT", path, body)).body == b"true"
+    assert (await send_request(api, "PUT", path + "?cas=7", body)).body == b"false"
     request = agent.calls[-1][1]
     assert (request.cas, request.config.modify_index) == (True, 7)
     assert request.config.last_contact_threshold_ns == 1_000_000_000
 
 
 async def test_snapshots_stream(agent: _Agent, api: HttpApi) -> None:
-    answer = await ask(api, "GET", "/v1/snapshot?stale&dc=dc2&token=t")
-    assert (answer.status, answer.body) == (200, b"onetwo")
-    assert b"X-Consul-Index: 42\r\n" in answer.head
-    assert (await ask(api, "PUT", "/v1/snapshot", b"small")).status == 200
-    assert (await ask(api, "PUT", "/v1/snapshot", spool=_large())).status == 200
+    response = await send_request(api, "GET", "/v1/snapshot?stale&dc=dc2&token=t")
+    assert (response.status, response.body) == (200, b"onetwo")
+    assert b"X-Consul-Index: 42\r\n" in response.head
+    assert (await send_request(api, "PUT", "/v1/snapshot", b"small")).status == 200
+    assert (await send_request(api, "PUT", "/v1/snapshot", spool=_large())).status == 200
     assert agent.closed == 3
     assert agent.snapshots == [
         (SnapshotRequest("dc2", "t", True, SnapshotOp.SAVE), b""),
@@ -145,8 +147,8 @@ async def test_snapshots_stream(agent: _Agent, api: HttpApi) -> None:
         (SnapshotRequest("dc1", "", False, SnapshotOp.RESTORE), b"large" * 100_000),
     ]
     agent.refusal = DomainError("failed to decompress snapshot: EOF")
-    answer = await ask(api, "PUT", "/v1/snapshot")
-    assert (answer.status, answer.body) == (500, b"failed to decompress snapshot: EOF")
+    response = await send_request(api, "PUT", "/v1/snapshot")
+    assert (response.status, response.body) == (500, b"failed to decompress snapshot: EOF")
 
 
 def test_only_snapshots_that_are_restored_are_spooled(api: HttpApi) -> None:
@@ -175,34 +177,34 @@ def test_a_restore_that_is_refused_is_refused_before_its_bytes_are_sent(
     config = runtime_config(response_headers={"X-Own": "1"}, **settings)
     request = Request(method, b"/v1/snapshot?dc=x", ("127.0.0.1", 5))
     request.content_length = 60 << 30
-    answer = build_api(agent, config).admit(request)
+    response = build_api(agent, config).admit(request)
     if not status:
-        assert answer is None
+        assert response is None
         return
-    assert answer is not None
-    assert answer.status == status
-    assert answer.body.startswith(text)
-    assert b"X-Own: 1\r\n" in answer.head
+    assert response is not None
+    assert response.status == status
+    assert response.body.startswith(text)
+    assert b"X-Own: 1\r\n" in response.head
 
 
 async def test_sessions_have_consuls_defaults(agent: _Agent, api: HttpApi) -> None:
-    agent.answers[methods.SESSION_APPLY] = "new-id"
-    assert (await ask(api, "PUT", "/v1/session/create")).body == b'{"ID":"new-id"}'
+    agent.responses[methods.SESSION_APPLY] = "new-id"
+    assert (await send_request(api, "PUT", "/v1/session/create")).body == b'{"ID":"new-id"}'
     plain = agent.calls[-1][1].session
     assert plain == s.Session(
         node="n1", node_checks=["serfHealth"], lock_delay_ns=15_000_000_000, behavior="release"
     )
     body = b'{"lockdelay":"3s","Node":"far","Checks":null,"Unknown":1,"Name":null}'
-    await ask(api, "PUT", "/v1/session/create?dc=d", body)
+    await send_request(api, "PUT", "/v1/session/create?dc=d", body)
     request = agent.calls[-1][1]
     assert (request.datacenter, request.session.lock_delay_ns) == ("d", 3_000_000_000)
     assert (request.session.node_checks, request.session.checks) == ([], None)
-    agent.answers[methods.SESSION_RENEW] = s.IndexedSessions()
-    answer = await ask(api, "PUT", "/v1/session/renew/x")
-    assert (answer.status, answer.body) == (404, b"Session id 'x' not found")
+    agent.responses[methods.SESSION_RENEW] = s.IndexedSessions()
+    response = await send_request(api, "PUT", "/v1/session/renew/x")
+    assert (response.status, response.body) == (404, b"Session id 'x' not found")
 
 
-def test_who_may_not_restore_takes_no_capacity_from_those_who_may(
+def test_unauthorized_restores_take_no_capacity_from_authorized_ones(
     agent: _Agent, api: HttpApi
 ) -> None:
     def admit(target: bytes) -> Response | None:
@@ -238,21 +240,21 @@ async def test_a_session_elsewhere_is_held_by_its_ttl_or_says_what_it_needs(
     agent: _Agent, api: HttpApi
 ) -> None:
     """This agent's node is not in that catalog, or a foreign node has its name."""
-    agent.answers[methods.SESSION_APPLY] = "new-id"
+    agent.responses[methods.SESSION_APPLY] = "new-id"
     rows = [
         _server_row("s1", c.CRITICAL),
         _server_row("s3", c.PASSING),
         _server_row("s2", c.PASSING),
     ]
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
-    await ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
+    await send_request(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
     session = agent.calls[-1][1].session
     assert (session.node, session.check_ids()) == ("s2", [])
 
     for body in (b"", b'{"Name":"x"}', b'{"TTL":"15s","Checks":["mine"]}'):
-        answer = await ask(api, "PUT", "/v1/session/create?dc=dc2", body)
-        assert answer.status == 400
-        assert b'needs a "Node" that is registered there' in answer.body
-    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes()
-    answer = await ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
-    assert (answer.status, b'give a "Node"' in answer.body) == (400, True)
+        response = await send_request(api, "PUT", "/v1/session/create?dc=dc2", body)
+        assert response.status == 400
+        assert b'needs a "Node" that is registered there' in response.body
+    agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes()
+    response = await send_request(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
+    assert (response.status, b'give a "Node"' in response.body) == (400, True)

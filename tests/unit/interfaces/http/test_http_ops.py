@@ -23,8 +23,8 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.telemetry import logs
 from tests.support.blocking import run_blocking
-from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import FakeAgent
+from tests.support.http_requests import get, make, put, send_request
 
 IDS = ["b54fe110-7af5-cafc-d1fb-afc8ba432b1c", "4a1b9ff6-7d4e-4f0e-9be0-22b1b0d1ffff"]
 
@@ -52,16 +52,16 @@ class NoEvents(AllowAll):
         return False
 
 
-def answered(rows: list[ops.KeyringResponse]) -> tuple[HttpApi, Agent]:
+def api_with_keyrings(rows: list[ops.KeyringResponse]) -> tuple[HttpApi, Agent]:
     agent = Agent()
-    agent.answers[methods.INTERNAL_KEYRING_OPERATION] = ops.KeyringResponses(responses=rows)
+    agent.responses[methods.INTERNAL_KEYRING_OPERATION] = ops.KeyringResponses(responses=rows)
     api, _ = make(agent)
     return api, agent
 
 
 def send(api: HttpApi, method: str, target: str, body: Any = b"") -> Response:
     raw = body if isinstance(body, bytes) else json.dumps(body)
-    return run_blocking(ask(api, method, target, raw))
+    return run_blocking(send_request(api, method, target, raw))
 
 
 def test_keys_are_listed_and_changed() -> None:
@@ -69,7 +69,7 @@ def test_keys_are_listed_and_changed() -> None:
         wan=True, datacenter="dc1", messages={"n": "m"}, keys={"b": 1, "a": 2},
         primary_keys={"a": 2}, num_nodes=2,
     )  # fmt: skip
-    api, agent = answered([row])
+    api, agent = api_with_keyrings([row])
     listed = get(api, "/v1/operator/keyring?relay-factor=3&local-only=true&token=t")
     assert listed.body == (
         b'[{"WAN":true,"Datacenter":"dc1","Segment":"","Messages":{"n":"m"},"Keys":{"a":2,"b":1},'
@@ -83,13 +83,13 @@ def test_keys_are_listed_and_changed() -> None:
     assert all(request.key == "k" for request in requests[1:])
 
 
-def test_what_failed_anywhere_is_one_error() -> None:
+def test_failures_in_all_pools_are_one_error() -> None:
     rows = [
         ops.KeyringResponse(wan=True, error="1/2 nodes reported failure", messages={"n": "m"}),
         ops.KeyringResponse(datacenter="dc2", error="no"),
     ]
-    answer = get(answered(rows)[0], "/v1/operator/keyring")
-    assert (answer.status, answer.body) == (
+    response = get(api_with_keyrings(rows)[0], "/v1/operator/keyring")
+    assert (response.status, response.body) == (
         500,
         b"3 errors occurred:\n\t* WAN error: 1/2 nodes reported failure\n\t* n: m\n"
         b"\t* dc2 (LAN) error: no\n\n",
@@ -110,25 +110,25 @@ def test_what_failed_anywhere_is_one_error() -> None:
     ],
 )
 def test_bad_key_requests(method: str, query: str, body: Any, text: str) -> None:
-    answer = send(answered([])[0], method, f"/v1/operator/keyring{query}", body)
-    assert answer.status == 400
-    assert text in answer.body.decode()
+    response = send(api_with_keyrings([])[0], method, f"/v1/operator/keyring{query}", body)
+    assert response.status == 400
+    assert text in response.body.decode()
 
 
 def test_a_client_passes_keyring_requests_to_a_server() -> None:
     """Consul #12442."""
-    api, agent = answered([])
+    api, agent = api_with_keyrings([])
     agent.settings.is_server = False
-    answer = get(api, "/v1/operator/keyring")
-    assert (answer.status, len(agent.calls)) == (200, 1)
+    response = get(api, "/v1/operator/keyring")
+    assert (response.status, len(agent.calls)) == (200, 1)
 
 
 def test_an_event_is_fired_through_the_servers() -> None:
     agent = Agent()
-    agent.answers[methods.INTERNAL_EVENT_FIRE] = ops.EventFireResponse()
+    agent.responses[methods.INTERNAL_EVENT_FIRE] = ops.EventFireResponse()
     api, _ = make(agent)
-    answer = put(api, "/v1/event/fire/deploy?dc=dc2&node=^n&service=web&tag=v1&token=t", "1.2")
-    view = json.loads(answer.body)
+    response = put(api, "/v1/event/fire/deploy?dc=dc2&node=^n&service=web&tag=v1&token=t", "1.2")
+    view = json.loads(response.body)
     assert (view["Name"], view["Payload"], view["LTime"]) == ("deploy", "MS4y", 0)
     ((_, request),) = agent.calls
     assert (request.datacenter, request.name, request.token) == ("dc2", "deploy", "t")
@@ -140,14 +140,14 @@ def test_an_event_is_fired_through_the_servers() -> None:
     assert put(api, "/v1/event/fire/x?tag=a").status == 500
 
 
-def test_events_are_listed_by_name_and_right() -> None:
+def test_events_are_listed_by_name_and_permission() -> None:
     agent = Agent()
     api, _ = make(agent)
     empty = get(api, "/v1/event/list")
     assert (empty.body, b"X-Consul-Index: 1\r\n" in empty.head) == (b"[]", True)
     agent.hear("open", 0)
     agent.hear("secret", 1)
-    names = [one["Name"] for one in json.loads(get(api, "/v1/event/list").body)]
+    names = [event["Name"] for event in json.loads(get(api, "/v1/event/list").body)]
     assert names == ["open", "secret"]
     assert len(json.loads(get(api, "/v1/event/list?name=secret").body)) == 1
 
@@ -155,7 +155,7 @@ def test_events_are_listed_by_name_and_right() -> None:
         return NoEvents()
 
     agent.authorizer = denied  # type: ignore[method-assign]
-    assert [one["Name"] for one in json.loads(get(api, "/v1/event/list").body)] == ["open"]
+    assert [event["Name"] for event in json.loads(get(api, "/v1/event/list").body)] == ["open"]
     assert get(api, "/v1/agent/monitor").status == 403
 
 
@@ -164,12 +164,12 @@ async def test_a_list_waits_for_another_event() -> None:
     api, _ = make(agent)
     agent.events = UserEvents("n1", list, None)
     agent.hear("a", 0)
-    first = await ask(api, "GET", "/v1/event/list")
+    first = await send_request(api, "GET", "/v1/event/list")
     index = int(first.head.split(b"X-Consul-Index: ")[1].split(b"\r\n")[0])
-    timed_out = await ask(api, "GET", f"/v1/event/list?index={index}&wait=10ms")
+    timed_out = await send_request(api, "GET", f"/v1/event/list?index={index}&wait=10ms")
     assert timed_out.body == first.body
     target = f"/v1/event/list?index={index}"
-    waiting = asyncio.ensure_future(ask(api, "GET", target))
+    waiting = asyncio.ensure_future(send_request(api, "GET", target))
     await asyncio.sleep(0)
     assert not waiting.done()
     agent.hear("b", 1)
@@ -186,7 +186,7 @@ async def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_mean
 
     async def scenario() -> Response:
         agent.events = UserEvents("n1", list, None)
-        waiting = asyncio.ensure_future(ask(api, "GET", "/v1/event/list?index=1"))
+        waiting = asyncio.ensure_future(send_request(api, "GET", "/v1/event/list?index=1"))
         await asyncio.sleep(0)
         agent.authorizer = deleted  # type: ignore[method-assign]
         agent.hear("secret", 0)
@@ -200,8 +200,8 @@ def test_reads_spare_the_log_and_writes_do_not() -> None:
     agent = Agent()
     entry = DirEntry.of("a", b"hi", flags=3)
     result = [txn.TxnResult(kv=entry)]
-    agent.answers[methods.TXN_READ] = txn.TxnReadResponse(results=result, known_leader=True)
-    agent.answers[methods.TXN_APPLY] = txn.TxnResponse(errors=[txn.TxnError(1, "stale")])
+    agent.responses[methods.TXN_READ] = txn.TxnReadResponse(results=result, known_leader=True)
+    agent.responses[methods.TXN_APPLY] = txn.TxnResponse(errors=[txn.TxnError(1, "stale")])
     api, _ = make(agent)
     read = put(api, "/v1/txn?stale", [{"KV": {"Verb": "get", "Key": "a"}}])
     assert json.loads(read.body)["Results"][0]["KV"]["Value"] == "aGk="
@@ -240,9 +240,9 @@ def test_reads_spare_the_log_and_writes_do_not() -> None:
 )  # fmt: skip
 def test_bad_transactions(body: Any, status: int, text: str) -> None:
     api, _ = make(Agent(), kv_max_value_size=8, txn_max_req_len=2000)
-    answer = put(api, "/v1/txn", body)
-    assert answer.status == status
-    assert text in answer.body.decode()
+    response = put(api, "/v1/txn", body)
+    assert response.status == status
+    assert text in response.body.decode()
 
 
 async def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -259,9 +259,9 @@ async def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.Mon
     level = logging.getLogger("proconsul").level
     logging.getLogger("proconsul").setLevel(logging.INFO)
     try:
-        answer = await ask(api, "GET", "/v1/agent/monitor?loglevel=debug")
-        assert answer.stream is not None
-        first = asyncio.ensure_future(anext(answer.stream))
+        response = await send_request(api, "GET", "/v1/agent/monitor?loglevel=debug")
+        assert response.stream is not None
+        first = asyncio.ensure_future(anext(response.stream))
         await asyncio.sleep(0)
         log.debug("below the level of the agent's own log")
         async with asyncio.timeout(30):
@@ -269,7 +269,7 @@ async def test_the_log_is_followed_at_a_level_of_its_own(monkeypatch: pytest.Mon
         agent.authorizer = gone  # type: ignore[method-assign]
         log.warning("for others")
         async with asyncio.timeout(30):
-            assert [line async for line in answer.stream] == []  # the token was deleted
+            assert [line async for line in response.stream] == []  # the token was deleted
         assert not log.isEnabledFor(logging.DEBUG)
     finally:
         logging.getLogger("proconsul").setLevel(level)

@@ -11,12 +11,12 @@ import pytest
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
-from tests.support.http_asking import ask, get, make, put
+from tests.support.http_requests import get, make, put, send_request
 
 
 def test_catalog_register() -> None:
     api, agent = make()
-    agent.answers[methods.CATALOG_REGISTER] = None
+    agent.responses[methods.CATALOG_REGISTER] = None
     body = {
         "node": "n1", "Address": "1.1.1.1", "NodeMeta": {"a": "b"},
         "Service": {"Service": "web", "Proxy": {"destination_service_name": "x"}},
@@ -28,7 +28,7 @@ def test_catalog_register() -> None:
     assert request.check.definition.interval_ns == 10**10
     assert request.check.definition.timeout_ns == 5
     assert request.service.proxy.destination_service_name == "x"
-    agent.answers[methods.CATALOG_REGISTER] = DomainError("Must provide node")
+    agent.responses[methods.CATALOG_REGISTER] = DomainError("Must provide node")
     refused = put(api, "/v1/catalog/register", "{}")
     assert (refused.status, refused.body) == (500, b"Must provide node")
 
@@ -100,14 +100,14 @@ def test_catalog_register() -> None:
     ],
 )
 def test_registrations_that_are_refused(body: str, text: str) -> None:
-    answer = put(make()[0], "/v1/agent/service/register", body)
-    assert (answer.status, answer.body.decode()) == (400, text)
+    response = put(make()[0], "/v1/agent/service/register", body)
+    assert (response.status, response.body.decode()) == (400, text)
 
 
 @pytest.mark.parametrize(("kind", "text"), [("service", b"ServiceID"), ("check", b"CheckID")])
 def test_nothing_is_deregistered_without_an_id(kind: str, text: bytes) -> None:
-    answer = put(make()[0], f"/v1/agent/{kind}/deregister/")
-    assert (answer.status, answer.body) == (500, text + b" missing")
+    response = put(make()[0], f"/v1/agent/{kind}/deregister/")
+    assert (response.status, response.body) == (500, text + b" missing")
 
 
 def test_a_service_with_slashes_in_its_id_can_be_removed() -> None:
@@ -123,7 +123,7 @@ def test_a_service_with_slashes_in_its_id_can_be_removed() -> None:
     "service_id",
     ["a\tb", "a\nb", "\u200bz", "..", "a/../b", "a%2Fb", "a b", "a?b#c", "é", "x" * 1000],
 )
-def test_whatever_id_can_be_registered_can_be_removed(service_id: str) -> None:
+def test_every_id_that_can_be_registered_can_be_removed(service_id: str) -> None:
     api, agent = make()
     assert put(api, "/v1/agent/service/register", {"Name": "x", "ID": service_id}).status == 200
     escaped = quote(service_id, safe="").replace(".", "%2E")
@@ -145,8 +145,8 @@ def test_service_registration_in_snake_case() -> None:
     assert definition.token == "t"
     assert [check.kind for check in definition.checks] == ["ttl", "script"]
     assert definition.checks[0].deregister_critical_service_after_ns == 60 * 10**9
-    answer = get(api, "/v1/agent/services")
-    assert answer.body == (
+    response = get(api, "/v1/agent/services")
+    assert response.body == (
         b'{"a":{"ID":"a","Service":"a","Tags":[],"Meta":{},"Port":80,"Address":"",'
         b'"TaggedAddresses":{"wan":{"Address":"1.2.3.4","Port":5}},'
         b'"Weights":{"Passing":1,"Warning":1},"EnableTagOverride":true,"Datacenter":"dc1"}}'
@@ -179,9 +179,9 @@ def test_local_service_health() -> None:
     api, agent = make()
     agent.local.add_service(c.NodeService(id="a", service="web"))
     agent.local.add_check(c.HealthCheck(check_id="c", service_id="a", status="warning"), now=0)
-    answer = get(api, "/v1/agent/health/service/id/a")
-    assert answer.status == 429
-    assert b"X-Consul-Reason: warning\r\n" in answer.head
+    response = get(api, "/v1/agent/health/service/id/a")
+    assert response.status == 429
+    assert b"X-Consul-Reason: warning\r\n" in response.head
     text = get(api, "/v1/agent/health/service/name/web?format=text")
     assert (text.status, text.body) == (429, b"warning")
     missing = get(api, "/v1/agent/health/service/id/b")
@@ -191,25 +191,25 @@ def test_local_service_health() -> None:
 
 @pytest.mark.parametrize("path", ["id/a", "name/web"])
 @pytest.mark.parametrize(("token", "shown"), [("narrow", 0), ("wide", 2)])
-def test_local_health_shows_the_texts_of_node_checks_only_with_the_right_to_read_the_node(
+def test_local_health_shows_the_texts_of_node_checks_only_with_the_permission_to_read_the_node(
     path: str, token: str, shown: int
 ) -> None:
     api, agent = make()
     agent.local.add_service(c.NodeService(id="a", service="web"))
     disk = c.HealthCheck(check_id="disk", status="warning", output="secret", notes="secret")
     agent.local.add_check(disk, now=0)
-    answer = get(api, f"/v1/agent/health/service/{path}?token={token}")
-    assert (answer.status, answer.body.count(b"secret")) == (429, shown)
+    response = get(api, f"/v1/agent/health/service/{path}?token={token}")
+    assert (response.status, response.body.count(b"secret")) == (429, shown)
 
 
 async def test_agent_service_blocks_by_hash() -> None:
     api, agent = make()
     agent.local.add_service(c.NodeService(id="a", service="web"))
-    first = await ask(api, "GET", "/v1/agent/service/a")
+    first = await send_request(api, "GET", "/v1/agent/service/a")
     content_hash = json.loads(first.body)["ContentHash"]
     assert f"X-Consul-Contenthash: {content_hash}".encode() in first.head
     waiting = asyncio.create_task(
-        ask(api, "GET", f"/v1/agent/service/a?hash={content_hash}&wait=5s")
+        send_request(api, "GET", f"/v1/agent/service/a?hash={content_hash}&wait=5s")
     )
     await asyncio.sleep(0)
     await asyncio.sleep(0)

@@ -19,8 +19,8 @@ from proconsul.domain.operator.types import ServiceUsage, TransferLeaderResponse
 from proconsul.interfaces.http.acl.bodies import read_token
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from tests.support.http_asking import ask, get, make, put
 from tests.support.http_fake_agent import META, FakeAgent
+from tests.support.http_requests import get, make, put, send_request
 
 NEVER = "0001-01-01T00:00:00Z"
 EXACT = "/v1/connect/intentions/exact?source=a&destination=b"
@@ -67,14 +67,14 @@ def test_the_version_is_that_of_consuls_api() -> None:
     [("Name==n1", 1), ("Name!=n1", 0), ("Tags.role==consul+and+Status==1", 1), ("role+in+Tags", 1)],
 )
 def test_members_are_filtered(expression: str, shown: int) -> None:
-    answer = get(make()[0], f"/v1/agent/members?filter={expression}")
-    assert len(json.loads(answer.body)) == shown
+    response = get(make()[0], f"/v1/agent/members?filter={expression}")
+    assert len(json.loads(response.body)) == shown
 
 
 def test_a_filter_of_members_that_makes_no_sense_is_refused() -> None:
-    answer = get(make()[0], "/v1/agent/members?filter=Bogus==x")
-    assert answer.status == 500
-    assert b'Selector "Bogus" is not valid' in answer.body
+    response = get(make()[0], "/v1/agent/members?filter=Bogus==x")
+    assert response.status == 500
+    assert b'Selector "Bogus" is not valid' in response.body
 
 
 def test_a_member_may_be_forced_out_of_the_wan_pool_alone() -> None:
@@ -93,10 +93,10 @@ def test_autopilots_state_is_made_of_the_servers_health() -> None:
         ap.ServerHealth(id="i", name="n", serf_status=1, healthy=True, leader=True, voter=True),
         ap.ServerHealth(id="j", name="m", serf_status=4, last_contact_ns=10**9),
     ]
-    agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(False, 0, rows)
-    answer = get(api, "/v1/operator/autopilot/state")
-    shown = json.loads(answer.body)
-    assert answer.status == 200, "unlike /health, also while a server is not healthy"
+    agent.responses[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(False, 0, rows)
+    response = get(api, "/v1/operator/autopilot/state")
+    shown = json.loads(response.body)
+    assert response.status == 200, "unlike /health, also while a server is not healthy"
     assert (shown["Healthy"], shown["Leader"], shown["Voters"]) == (False, "i", ["i"])
     servers = shown["Servers"]
     assert [servers[at]["Status"] for at in "ij"] == ["leader", "non-voter"]
@@ -114,9 +114,9 @@ class _Datacenters(FakeAgent):
 
 def test_usage_of_one_datacenter_or_of_all() -> None:
     api, _ = make(_Datacenters())
-    answer = get(api, "/v1/operator/usage")
-    assert b"X-Consul-Index: 7\r\n" in answer.head
-    assert json.loads(answer.body) == {
+    response = get(api, "/v1/operator/usage")
+    assert b"X-Consul-Index: 7\r\n" in response.head
+    assert json.loads(response.body) == {
         "Usage": {
             "dc1": {
                 "Nodes": 3, "Services": 0, "ServiceInstances": 0, "BillableServiceInstances": 0,
@@ -133,8 +133,8 @@ def _with_intentions(*known: tuple[str, str]) -> tuple[Any, FakeAgent]:
         ixn.completed(ixn.Intention(id=f"{source}-{to}", source_name=source, destination_name=to))
         for source, to in known
     ]
-    agent.answers[methods.INTENTION_MATCH] = ixn.IndexedIntentionMatches(matches=[rows], **META)
-    agent.answers[methods.INTENTION_APPLY] = ""
+    agent.responses[methods.INTENTION_MATCH] = ixn.IndexedIntentionMatches(matches=[rows], **META)
+    agent.responses[methods.INTENTION_APPLY] = ""
     return api, agent
 
 
@@ -156,7 +156,7 @@ def test_an_intention_is_written_by_its_two_services(known: Any, op: str) -> Non
             "ModifyIndex": 0, "CreatedAt": NEVER, "UpdatedAt": NEVER}  # fmt: skip
     assert put(api, EXACT, body).body == b"true"
     assert [request.op for _, request in agent.calls] == ["upsert"]
-    agent.answers[methods.INTENTION_APPLY] = remote_error("Invalid Intention operation: upsert")
+    agent.responses[methods.INTENTION_APPLY] = remote_error("Invalid Intention operation: upsert")
     put(api, EXACT, body)  # a server of Consul 1.8 needs a second request
     request = agent.calls[-1][1]
     assert request.op == op
@@ -167,19 +167,19 @@ def test_an_intention_is_written_by_its_two_services(known: Any, op: str) -> Non
 
 async def test_an_intention_is_deleted_by_its_two_services() -> None:
     api, agent = _with_intentions(("a", "b"))
-    assert (await ask(api, "DELETE", EXACT)).body == b"true"
+    assert (await send_request(api, "DELETE", EXACT)).body == b"true"
     assert (agent.calls[-1][1].op, agent.calls[-1][1].intention.id) == ("delete", "a-b")
     api, agent = _with_intentions(("*", "b"))
-    assert (await ask(api, "DELETE", EXACT)).body == b"true"
+    assert (await send_request(api, "DELETE", EXACT)).body == b"true"
     assert [method for method, _ in agent.calls] == [methods.INTENTION_MATCH]
 
 
 @pytest.mark.parametrize("deleted", [True, False])
 async def test_a_config_entry_is_deleted_if_it_is_the_version_named(deleted: bool) -> None:
     api, agent = make()
-    agent.answers[methods.CONFIG_ENTRY_DELETE] = ConfigEntryDeleteResponse(deleted=deleted)
-    answer = await ask(api, "DELETE", "/v1/config/service-defaults/web?cas=9")
-    assert answer.body == (b"true" if deleted else b"false")
+    agent.responses[methods.CONFIG_ENTRY_DELETE] = ConfigEntryDeleteResponse(deleted=deleted)
+    response = await send_request(api, "DELETE", "/v1/config/service-defaults/web?cas=9")
+    assert response.body == (b"true" if deleted else b"false")
     request = agent.calls[-1][1]
     assert (request.op, request.entry.modify_index) == ("delete-cas", 9)
 
@@ -190,27 +190,27 @@ def test_tokens_are_listed_by_service() -> None:
         t.ACLTokenListStub(accessor_id=name, service_identities=[t.ACLServiceIdentity(name)])
         for name in ("web", "db")
     ]
-    agent.answers[methods.ACL_TOKEN_LIST] = r.ACLTokenListResponse(tokens=stubs, **META)
+    agent.responses[methods.ACL_TOKEN_LIST] = r.ACLTokenListResponse(tokens=stubs, **META)
     assert get(api, "/v1/acl/tokens?servicename=web&authmethod=a").status == 400
     shown = json.loads(get(api, "/v1/acl/tokens?servicename=web").body)
-    assert [one["AccessorID"] for one in shown] == ["web"]
+    assert [item["AccessorID"] for item in shown] == ["web"]
 
 
 def test_a_token_is_shown_with_what_it_links() -> None:
     api, agent = make(acl_enabled=True, default_policy="deny", down_policy="deny")
     own, shared = t.ACLLink(id="p1"), t.ACLLink(id="p2")
     token = t.ACLToken(accessor_id="a", policies=[own, shared], roles=[t.ACLLink(id="r")])
-    agent.answers[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=token, **META)
+    agent.responses[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=token, **META)
     role = t.ACLRole(id="r", policies=[shared])
-    agent.answers[methods.ACL_ROLE_BATCH_READ] = r.ACLRoleBatchResponse(roles=[role], **META)
+    agent.responses[methods.ACL_ROLE_BATCH_READ] = r.ACLRoleBatchResponse(roles=[role], **META)
     policy = t.ACLPolicy(name="p", rules='key_prefix "" { policy = "read" }')
-    agent.answers[methods.ACL_POLICY_BATCH_READ] = r.ACLPolicyBatchResponse(
+    agent.responses[methods.ACL_POLICY_BATCH_READ] = r.ACLPolicyBatchResponse(
         policies=[policy] * 2, **META
     )
     shown = json.loads(get(api, "/v1/acl/token/a?expanded=true").body)
     assert agent.calls[-1][1].policy_ids == ["p1", "p2"], "each once"
-    assert [one["Rules"] for one in shown["ExpandedPolicies"]] == [policy.rules] * 2
-    assert [one["ID"] for one in shown["ExpandedRoles"]] == ["r"]
+    assert [policy["Rules"] for policy in shown["ExpandedPolicies"]] == [policy.rules] * 2
+    assert [role["ID"] for role in shown["ExpandedRoles"]] == ["r"]
     assert (shown["AgentACLDefaultPolicy"], shown["AgentACLDownPolicy"]) == ("deny", "deny")
     assert "ExpandedPolicies" not in json.loads(get(api, "/v1/acl/token/a").body)
 
@@ -221,23 +221,23 @@ def test_a_token_is_shown_with_what_it_links() -> None:
 )
 async def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status: int) -> None:
     api, agent = make()
-    agent.answers[methods.PREPARED_QUERY_APPLY] = "i"
+    agent.responses[methods.PREPARED_QUERY_APPLY] = "i"
     failover = {"NearestN": 0, "Datacenters": None, "Targets": [target]}
     body = json.dumps({"Name": "q", "Service": {"Service": "web", "Failover": failover}})
-    assert (await ask(api, "POST", "/v1/query", body)).status == status
+    assert (await send_request(api, "POST", "/v1/query", body)).status == status
     if status == 200:
         assert agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"]) == ["dc2"]
 
 
 async def test_leadership_is_handed_over() -> None:
     api, agent = make()
-    agent.answers[methods.OPERATOR_TRANSFER_LEADER] = TransferLeaderResponse(success=True)
-    answer = await ask(api, "POST", "/v1/operator/raft/transfer-leader?id=i")
-    assert answer.body == b'{"Success":true}'
+    agent.responses[methods.OPERATOR_TRANSFER_LEADER] = TransferLeaderResponse(success=True)
+    response = await send_request(api, "POST", "/v1/operator/raft/transfer-leader?id=i")
+    assert response.body == b'{"Success":true}'
     assert agent.calls[-1][1].id == "i"
 
 
-def test_nobody_is_told_that_something_was_hidden() -> None:
+def test_no_response_reveals_that_something_was_hidden() -> None:
     assert b"X-Consul-Results-Filtered" not in get(make()[0], "/v1/kv/?recurse").head
 
 

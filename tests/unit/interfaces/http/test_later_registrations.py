@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.http_asking import make, put
+from tests.support.http_requests import make, put
 
 LATER = {
     "Name": "web", "Partition": "default", "SocketPath": "", "Locality": {"Region": "eu"},
@@ -26,11 +26,13 @@ def test_a_registration_for_later_versions_is_taken(caplog: pytest.LogCaptureFix
 
 
 @pytest.mark.parametrize("fields", [{"Partition": "team-a"}, {"Nonsense": 1}])
-def test_what_would_do_less_than_it_says_is_refused(fields: dict[str, object]) -> None:
+def test_a_registration_that_would_do_less_than_it_says_is_refused(
+    fields: dict[str, object],
+) -> None:
     api, _ = make()
-    answer = put(api, "/v1/agent/service/register", {"Name": "web", **fields})
-    assert answer.status == 400
-    assert b"unknown field" in answer.body
+    response = put(api, "/v1/agent/service/register", {"Name": "web", **fields})
+    assert response.status == 400
+    assert b"unknown field" in response.body
 
 
 @pytest.mark.parametrize("body", [{"Name": "a", "Proxy": 5}, {"Name": "a", "Ports": [5]}, [], 5])

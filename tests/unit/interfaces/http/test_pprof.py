@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from tests.support.http_asking import ask, get, make
+from tests.support.http_requests import get, make, send_request
 
 FIELDS = {
     "ValueType": "type=1 unit=2",
@@ -35,10 +35,12 @@ def _profile_type() -> Any:
             key, _, rest = field.partition("=")
             number = rest.rstrip("*:abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
             kind = rest[len(number) :].lstrip("*:")
-            one = message.field.add(name=key, number=int(number), label=3 if "*" in rest else 1)
-            one.type = {"": one.TYPE_INT64, "string": one.TYPE_STRING}.get(kind, one.TYPE_MESSAGE)
-            if one.type == one.TYPE_MESSAGE:
-                one.type_name = f".p.{kind}"
+            first = message.field.add(name=key, number=int(number), label=3 if "*" in rest else 1)
+            first.type = {"": first.TYPE_INT64, "string": first.TYPE_STRING}.get(
+                kind, first.TYPE_MESSAGE
+            )
+            if first.type == first.TYPE_MESSAGE:
+                first.type_name = f".p.{kind}"
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("p.Profile"))
@@ -49,14 +51,14 @@ def _read(body: bytes) -> tuple[list[str], dict[tuple[str, ...], list[int]]]:
     profile = _profile_type().FromString(gzip.decompress(body))
     texts = profile.string_table
     assert texts[0] == ""
-    names = {one.id: texts[one.name] for one in profile.function}
-    places = {one.id: names[one.line[0].function_id] for one in profile.location}
+    names = {function.id: texts[function.name] for function in profile.function}
+    places = {location.id: names[location.line[0].function_id] for location in profile.location}
 
     def stack(ids: Iterable[int]) -> tuple[str, ...]:
         return tuple(places[at] for at in ids)
 
-    samples = {stack(one.location_id): list(one.value) for one in profile.sample}
-    return [texts[one.type] for one in profile.sample_type], samples
+    samples = {stack(sample.location_id): list(sample.value) for sample in profile.sample}
+    return [texts[sample_type.type] for sample_type in profile.sample_type], samples
 
 
 def _busy_work() -> None:
@@ -67,17 +69,17 @@ def _busy_work() -> None:
 
 async def test_a_cpu_profile_shows_who_is_busy() -> None:
     api, _ = make(enable_debug=True)
-    asked = asyncio.create_task(ask(api, "GET", "/debug/pprof/profile?seconds=1"))
-    while not asked.done():
+    pending = asyncio.create_task(send_request(api, "GET", "/debug/pprof/profile?seconds=1"))
+    while not pending.done():
         _busy_work()
         await asyncio.sleep(0)
-    kinds, samples = _read((await asked).body)
+    kinds, samples = _read((await pending).body)
     assert kinds == ["samples", "cpu"]
     spent: Counter[str] = Counter()
     for stack, (_, nanoseconds) in samples.items():
         spent[stack[0]] += nanoseconds
     # A busy loop is often looked at when it gives up the interpreter's lock, which is in `select`.
-    (busiest, _), *_ = [one for one in spent.most_common() if not one[0].endswith(".select")]
+    (busiest, _), *_ = [field for field in spent.most_common() if not field[0].endswith(".select")]
     assert busiest.endswith("._busy_work")
 
 
@@ -95,7 +97,9 @@ async def test_tasks_are_shown_with_what_they_wait_for() -> None:
     task = asyncio.create_task(waiting_for_nothing(), name="idle")
     await asyncio.sleep(0)
     api, _ = make(enable_debug=True)
-    text, profile = [await ask(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)]
+    text, profile = [
+        await send_request(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)
+    ]
     task.cancel()
     text, profile = (text.body, profile.body)
     assert b"\nidle\n\tasyncio.locks.Event.wait " in text
@@ -112,5 +116,7 @@ async def test_tasks_are_shown_with_what_they_wait_for() -> None:
         ({"enable_debug": True}, "profile?seconds=301", 400),
     ],
 )
-def test_who_gets_what(settings: dict[str, bool], target: str, status: int) -> None:
+def test_access_to_profiles_is_restricted(
+    settings: dict[str, bool], target: str, status: int
+) -> None:
     assert get(make(**settings)[0], f"/debug/pprof/{target}").status == status

@@ -1,4 +1,4 @@
-"""Which answers are cached, for how long, and how many."""
+"""Which responses are cached, for how long, and how many."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ async def _http_with_a_key(**options: Any) -> AsyncIterator[HttpInMemory]:
 
 async def _twice(http: HttpInMemory, path: str) -> None:
     for _ in range(2):
-        await http.ask(path)
+        await http.send_request(path)
 
 
 async def test_a_response_is_cached_when_its_request_comes_for_the_second_time() -> None:
     async with _http_with_a_key() as http:
-        first = await http.ask("/v1/kv/k")
+        first = await http.send_request("/v1/kv/k")
         assert http.lookup("/v1/kv/k") is None
-        await http.ask("/v1/kv/k")
+        await http.send_request("/v1/kv/k")
         again = http.lookup("/v1/kv/k")
         assert again is not None
         assert (again.status, again.head, again.body) == (200, first.head, first.body)
@@ -121,12 +121,12 @@ async def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that
         _register("db")(http)
         http.apply(MessageType.DEREGISTER, DeregisterRequest(node="db"))
         for _ in range(2):
-            answer = await http.ask("/v1/health/service/web", "t1")
-        assert answer.body == b"[]"
+            response = await http.send_request("/v1/health/service/web", "t1")
+        assert response.body == b"[]"
         assert http.lookup("/v1/health/service/web", "t1") is not None
         _register("Web")(http)
         assert http.lookup("/v1/health/service/web", "t1") is None
-        assert (await http.ask("/v1/health/service/web", "t1")).body != b"[]"
+        assert (await http.send_request("/v1/health/service/web", "t1")).body != b"[]"
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ async def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that
     ],
     ids=["steps down", "is not whole", "leaves", "other token", "rpc_rate", "request_limits"],
 )
-async def test_what_ends_a_response(change: Callable[[HttpInMemory], None]) -> None:
+async def test_changes_invalidate_a_response(change: Callable[[HttpInMemory], None]) -> None:
     async with _http_with_a_key() as http:
         await _twice(http, "/v1/kv/k")
         assert http.lookup("/v1/kv/k") is not None
@@ -149,16 +149,16 @@ async def test_what_ends_a_response(change: Callable[[HttpInMemory], None]) -> N
         assert http.lookup("/v1/kv/k") is None
 
 
-async def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
+async def test_a_follower_reports_the_present_age_of_a_stale_response() -> None:
     async with _http_with_a_key() as http:
         http.is_leader = False
         await _twice(http, "/v1/kv/k?stale")
         for age_ms, is_known in ((3, b"true"), (70, b"false")):
             http.age_ns = age_ms * 1_000_000
-            answer = http.lookup("/v1/kv/k?stale")
-            assert answer is not None
+            response = http.lookup("/v1/kv/k?stale")
+            assert response is not None
             expected = b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
-            assert expected % (is_known, age_ms) in answer.head
+            assert expected % (is_known, age_ms) in response.head
 
 
 @pytest.mark.parametrize(
@@ -168,11 +168,11 @@ async def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
         "/v1/operator/raft/configuration", "/v1/kv/" + "k" * REQUEST_BYTES_MAX,
     ],
 )  # fmt: skip
-async def test_what_is_never_cached(path: str) -> None:
+async def test_some_responses_are_never_cached(path: str) -> None:
     async with _http_with_a_key() as http:
         http.context.raft.leader = None
         for _ in range(4):
-            await http.ask(path)
+            await http.send_request(path)
         assert len(http.cache) == 0
 
 
@@ -181,7 +181,10 @@ async def test_a_cached_response_counts_like_any_other() -> None:
 
         def counts() -> dict[str, int]:
             summary = http.metrics.summary()
-            return {one["Name"]: one["Count"] for one in summary["Counters"] + summary["Samples"]}
+            return {
+                metric["Name"]: metric["Count"]
+                for metric in summary["Counters"] + summary["Samples"]
+            }
 
         path = "/v1/catalog/service/web"
         await _twice(http, path)

@@ -10,8 +10,8 @@ import pytest
 from proconsul.domain.catalog import types as c
 from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
-from tests.support.http_asking import get, make
 from tests.support.http_fake_agent import META
+from tests.support.http_requests import get, make
 
 NODE = c.Node(node="a", address="10.0.0.1", tagged_addresses={"wan": "192.0.2.1"})
 WEB = c.NodeService(
@@ -49,7 +49,7 @@ def _addresses(body: bytes) -> list[str]:
 )  # fmt: skip
 def test_only_other_datacenters_have_their_wan_addresses(path: str, is_set: bool) -> None:
     api, agent = make(translate_wan_addrs=is_set)
-    agent.answers.update(RESPONSES)
+    agent.responses.update(RESPONSES)
     count = 1 if path == "catalog/nodes" else 3
     for query, expected in [("", LAN), ("?dc=dc2", WAN if is_set else LAN), ("?dc=dc1", LAN)] * 2:
         assert _addresses(get(api, f"/v1/{path}{query}").body) == expected[:count]
@@ -58,7 +58,7 @@ def test_only_other_datacenters_have_their_wan_addresses(path: str, is_set: bool
 def test_a_prepared_query_is_translated_when_it_has_failed_over() -> None:
     api, agent = make(translate_wan_addrs=True)
     for datacenter, expected in (("dc1", LAN), ("dc2", WAN)):
-        agent.answers[methods.PREPARED_QUERY_EXECUTE] = PreparedQueryExecuteResponse(
+        agent.responses[methods.PREPARED_QUERY_EXECUTE] = PreparedQueryExecuteResponse(
             nodes=INSTANCES, datacenter=datacenter, **META
         )
         assert _addresses(get(api, "/v1/query/web/execute").body) == expected

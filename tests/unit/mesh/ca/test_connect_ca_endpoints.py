@@ -82,9 +82,9 @@ def connect_ca(context: Any, authority: Any) -> ConnectCa:
     return ConnectCa(context, authority, authority)
 
 
-async def _outcome(asked: Awaitable[Any]) -> Any:
+async def _outcome(requested: Awaitable[Any]) -> Any:
     try:
-        return await asked
+        return await requested
     except ProconsulError as error:
         return in_words_of_1_8(str(error))
 
@@ -129,8 +129,8 @@ async def test_settings_and_intermediates_are_operators() -> None:
     there = await _outcome(elsewhere.sign_intermediate(request, _call("operator")))
     assert there == "not the primary datacenter"
     off = connect_ca(server(connect_enabled=False), authority)
-    for asked in (off.sign(request, _call("")), off.set_configuration(change, _call(""))):
-        assert await _outcome(asked) == "Connect must be enabled in order to use this endpoint"
+    for requested in (off.sign(request, _call("")), off.set_configuration(change, _call(""))):
+        assert await _outcome(requested) == "Connect must be enabled in order to use this endpoint"
 
 
 async def test_roots_are_everybodys_but_for_their_keys() -> None:
@@ -153,11 +153,11 @@ async def test_roots_are_everybodys_but_for_their_keys() -> None:
     assert refused == "Connect must be enabled in order to use this endpoint"
 
 
-async def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
-    asked: list[tuple[str, Any]] = []
+async def test_auto_encrypt_queries_the_leader_with_the_callers_token() -> None:
+    requested: list[tuple[str, Any]] = []
 
-    async def ask(method: Method, request: Any) -> Any:
-        asked.append((method, request))
+    async def send_request(method: Method, request: Any) -> Any:
+        requested.append((method, request))
         return (
             SIGNED
             if method == methods.CONNECT_CA_SIGN
@@ -166,16 +166,16 @@ async def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
 
     def auto_encrypt(**settings: bool) -> AutoEncryptEndpoints:
         context = server(**settings)
-        context.call = ask
+        context.call = send_request
         return AutoEncryptEndpoints(context, SimpleNamespace(agent_cas=["CA"]))  # type: ignore[arg-type]
 
     endpoints = auto_encrypt()
     request = ca.CASignRequest(datacenter="dc1", csr="agent", token="secret")
-    answer = await _outcome(endpoints.sign(request, _call("")))
-    assert answer.issued_cert == SIGNED
-    assert answer.connect_ca_roots.trust_domain == "x.consul"
-    assert answer.manual_ca_roots == ["CA"]
-    assert (methods.CONNECT_CA_SIGN, request) in asked
+    response = await _outcome(endpoints.sign(request, _call("")))
+    assert response.issued_cert == SIGNED
+    assert response.connect_ca_roots.trust_domain == "x.consul"
+    assert response.manual_ca_roots == ["CA"]
+    assert (methods.CONNECT_CA_SIGN, request) in requested
     elsewhere = await _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
     assert "mismatched datacenter (client_dc=" in elsewhere  # Consul #14832
     off = auto_encrypt(allow_tls=False)
@@ -194,11 +194,11 @@ async def test_without_a_certificate_nothing_else_exists() -> None:
 
 
 async def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
-    async def ask(_method: Method, _request: Any) -> Any:
+    async def send_request(_method: Method, _request: Any) -> Any:
         return ca.IssuedCert(service_uri="spiffe://x.consul/ns/default/dc/dc1/svc/web")
 
     context = server()
-    context.call = ask
+    context.call = send_request
     assert "must be an agent ID" in await _outcome(
         AutoEncryptEndpoints(context, None).sign(ca.CASignRequest(), _call(""))
     )

@@ -174,7 +174,7 @@ async def test_a_configured_root_is_kept_only_while_it_is_the_active_one(was_rot
     assert (dc2.ca.active_root().root_cert != state.root_cert) == was_rotated
 
 
-async def test_mesh_why_judges_the_key_that_signs_and_not_the_active_root() -> None:
+async def test_mesh_why_evaluates_the_key_that_signs_and_not_the_active_root() -> None:
     async def verdict(ours: Member, theirs: Member) -> str:
         call = MeshCall("web", "api", ours.datacenter)
         facts = Facts(call, None, False, datetime.fromtimestamp(time.time() + 60, UTC))  # type: ignore[arg-type]

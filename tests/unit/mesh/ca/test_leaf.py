@@ -96,11 +96,11 @@ async def _running_agent(**settings: Any) -> AsyncIterator[Agent]:
         yield Agent(primary, scope)
 
 
-async def test_one_leaf_for_all_who_ask() -> None:
+async def test_one_leaf_for_all_callers() -> None:
     async with _running_agent() as agent:
         found = await asyncio.gather(*(agent.leaves.get(WEB) for _ in range(5)))
         assert agent.signed == 1
-        assert {one.cert.cert_pem for one in found} == {found[0].cert.cert_pem}
+        assert {leaf.cert.cert_pem for leaf in found} == {found[0].cert.cert_pem}
         assert not found[0].hit
         again = await agent.leaves.get(WEB)
         assert again.hit
@@ -161,7 +161,7 @@ async def test_a_full_agent_keeps_the_leaves_that_are_being_signed(
         assert [cert.service for cert, _ in agent.leaves.of_services()] == ["a", "b"]
 
 
-async def test_it_is_renewed_after_half_of_its_life() -> None:
+async def test_the_certificate_is_renewed_after_half_of_its_life() -> None:
     async with _running_agent() as agent:
         first = (await agent.leaves.get(WEB)).cert
         waiting = asyncio.create_task(agent.leaves.get(WEB, first.modify_index, 10))

@@ -140,7 +140,7 @@ async def test_leaves_that_nobody_may_have(
         await primary.issue(identity, *names)
 
 
-async def _ask_for(primary: Datacenter, *uris: str, more: tuple[Any, ...] = ()) -> None:
+async def _request_for(primary: Datacenter, *uris: str, more: tuple[Any, ...] = ()) -> None:
     from cryptography.hazmat.primitives import hashes, serialization
 
     names = x509.SubjectAlternativeName(
@@ -157,9 +157,9 @@ async def test_one_request_is_for_one_identity() -> None:
     primary = await made_primary()
     uri = f"spiffe://{CLUSTER}.consul/ns/default/dc/dc1/svc/"
     with pytest.raises(ProconsulError, match="invalid number of URIs: 2"):
-        await _ask_for(primary, f"{uri}web", f"{uri}db")
+        await _request_for(primary, f"{uri}web", f"{uri}db")
     with pytest.raises(ProconsulError, match="must be a service or agent ID"):
-        await _ask_for(primary, SigningId(CLUSTER).uri)
+        await _request_for(primary, SigningId(CLUSTER).uri)
 
 
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ async def test_names_that_a_service_does_not_get(name: Any, refusal: str) -> Non
     primary = await made_primary()
     uri = f"spiffe://{CLUSTER}.consul/ns/default/dc/dc1/svc/web"
     with pytest.raises(ProconsulError, match=refusal):
-        await _ask_for(primary, uri, more=(name,))
+        await _request_for(primary, uri, more=(name,))
 
 
 async def test_a_leaf_has_the_names_that_were_evaluated_and_no_others() -> None:
@@ -304,7 +304,7 @@ async def test_limits_of_signing() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_a_client_that_asks_for_many_signatures_leaves_capacity_for_others() -> None:
+async def test_a_client_that_requests_many_signatures_leaves_capacity_for_others() -> None:
     limits, config = SigningLimits(), AuthorityConfig(csr_per_second_max=50.0)
 
     async def is_admitted(owner: str) -> bool:

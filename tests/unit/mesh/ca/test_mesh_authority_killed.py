@@ -30,7 +30,7 @@ pytestmark = pytest.mark.deadline(20)
 
 
 @pytest.mark.parametrize("gone", [asyncio.CancelledError, TimeoutError, LeadershipLost])
-async def test_whoever_does_not_wait_for_a_rotation_takes_no_key_along(
+async def test_a_caller_that_abandons_a_rotation_loses_no_key(
     gone: type[BaseException],
 ) -> None:
     """The command with the new root is in the log by then, and applied later."""
@@ -152,4 +152,4 @@ async def test_a_secondarys_next_leader_goes_on_wherever_the_last_one_was_killed
         assert accepted(leaf, key, primary.ca.active_root().root_cert)
         active = secondary.ca.active_root()
         assert active.id == primary.ca.active_root().id
-        assert len([one for one in active.intermediate_certs or () if one]) >= 1
+        assert len([pem for pem in active.intermediate_certs or () if pem]) >= 1

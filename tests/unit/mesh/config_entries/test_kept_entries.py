@@ -75,9 +75,9 @@ async def test_kept_entries_are_named_to_their_readers(acls: bool, statuses: lis
     server = HttpInMemory(acls=acls, has_all_reads=True)
     token = ACLToken(accessor_id="11111111-1111-1111-1111-111111111111", secret_id="app")
     server.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
-    assert (await server.ask(path, "app")).body.strip() == b"[]"
+    assert (await server.send_request(path, "app")).body.strip() == b"[]"
     server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest(c.UPSERT, "dc1", entry))
-    responses = [await server.ask(path + name, "app") for name in ("", "/edge", "/other")]
+    responses = [await server.send_request(path + name, "app") for name in ("", "/edge", "/other")]
     assert [response.status for response in responses] == statuses
     assert (b"edge" in responses[0].body) != acls
     listed = IndexedConfigEntries(kind=kind, entries=(entry,))

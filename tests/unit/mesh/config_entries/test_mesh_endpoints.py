@@ -32,7 +32,7 @@ from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.reads import RequestError
 from proconsul.settings.acl import AclSettings
 from tests.support.configs import changed
-from tests.support.endpoint_support import ServerInMemory, may, only_ok, registration
+from tests.support.endpoint_support import ServerInMemory, authorizer_for, only_ok, registration
 
 SERVICE = {"Kind": "service-defaults", "Name": "ok-web", "Protocol": "http"}
 EXIT = {"Kind": "terminating-gateway", "Name": "ok-exit",
@@ -65,8 +65,8 @@ class MeshServerInMemory(ServerInMemory):
         return self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op, "dc1", entry))
 
     def create(self, source: str, to: str, action: str = "allow") -> str:
-        one = ixn.Intention(source_name=source, destination_name=to, action=action)
-        request = ixn.IntentionRequest(op="create", intention=one)
+        intention = ixn.Intention(source_name=source, destination_name=to, action=action)
+        request = ixn.IntentionRequest(op="create", intention=intention)
         return str(self.call(methods.INTENTION_APPLY, request))
 
 
@@ -81,7 +81,7 @@ def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_permissions_to_
         with pytest.raises(PermissionDeniedError):
             server.call(method, request, only_ok())
     server.write(SERVICE)
-    assert [one.name for one in server.store.config_entries.all().value] == ["ok-web"]
+    assert [entry.name for entry in server.store.config_entries.all().value] == ["ok-web"]
 
 
 def test_entries_need_permissions() -> None:
@@ -96,11 +96,13 @@ def test_entries_need_permissions() -> None:
     server.write(SERVICE | {"Name": "db"})
     server.write({"Kind": "proxy-defaults"})
     found = server.call(methods.CONFIG_ENTRY_LIST_ALL, o.DCSpecificRequest(), only_ok())
-    assert [one.name for one in found.entries] == ["global", "ok-web"], "defaults are everyone's"
+    assert [entry.name for entry in found.entries] == ["global", "ok-web"], (
+        "defaults are everyone's"
+    )
     found = server.call(
         methods.CONFIG_ENTRY_LIST, m.ConfigEntryQuery(kind="service-defaults"), only_ok()
     )
-    assert [one.name for one in found.entries] == ["ok-web"]
+    assert [entry.name for entry in found.entries] == ["ok-web"]
     query = m.ConfigEntryQuery(kind="service-defaults", name="db")
     with pytest.raises(PermissionDeniedError):
         server.call(methods.CONFIG_ENTRY_GET, query, only_ok())
@@ -147,7 +149,7 @@ def test_resolved_configuration() -> None:
     found = resolve(upstream_ids=[m.ServiceId("up"), m.ServiceId("none")])
     assert found.proxy_config == {"protocol": "http", "a": 1.0}
     assert (found.mesh_gateway.mode, found.expose.checks) == ("remote", True)
-    assert [(one.upstream.id, one.config) for one in found.upstream_id_configs] == [
+    assert [(upstream.upstream.id, upstream.config) for upstream in found.upstream_id_configs] == [
         ("up", {"protocol": "grpc"}),
         ("none", {"protocol": "tcp"}),
     ]
@@ -163,8 +165,8 @@ def test_intentions_need_permissions_on_their_destination() -> None:
     mine, other = server.create("a", "ok-db"), server.create("ok-a", "db")
 
     def change(op: str, intention_id: str, to: str) -> None:
-        one = ixn.Intention(id=intention_id, source_name="a", destination_name=to, action="deny")
-        request = ixn.IntentionRequest(op=op, intention=one)
+        first = ixn.Intention(id=intention_id, source_name="a", destination_name=to, action="deny")
+        request = ixn.IntentionRequest(op=op, intention=first)
         server.call(methods.INTENTION_APPLY, request, only_ok())
 
     for op, intention_id, to in (
@@ -175,7 +177,9 @@ def test_intentions_need_permissions_on_their_destination() -> None:
     change("update", mine, "ok-db")
     server.create("x", "y")
     found = server.call(methods.INTENTION_LIST, o.DCSpecificRequest(), only_ok())
-    assert {one.id for one in found.intentions} == {mine, other}, "the source's reader sees it, too"
+    assert {intention.id for intention in found.intentions} == {mine, other}, (
+        "the source's reader sees it, too"
+    )
     change("delete", mine, "")
 
 
@@ -189,7 +193,7 @@ def test_an_intention_keeps_its_destination() -> None:
         server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=moved))
 
 
-def test_what_intentions_refuse() -> None:
+def test_invalid_intentions_are_refused() -> None:
     server = MeshServerInMemory()
     missing = "00000000-0000-4000-8000-000000000000"
     for op, intention_id, text in (
@@ -199,8 +203,10 @@ def test_what_intentions_refuse() -> None:
         ("delete", "x", "Intention lookup failed: failed intention lookup: index error: UUID must be 36"),
         ("mend", "", "Invalid Intention operation: mend"),
     ):  # fmt: skip
-        one = ixn.Intention(id=intention_id, source_name="a", destination_name="b", action="deny")
-        request = ixn.IntentionRequest(op=op, intention=one)
+        intention = ixn.Intention(
+            id=intention_id, source_name="a", destination_name="b", action="deny"
+        )
+        request = ixn.IntentionRequest(op=op, intention=intention)
         with pytest.raises(RequestError, match=text):
             server.call(methods.INTENTION_APPLY, request)
     with pytest.raises(RequestError, match=r"^Intention not found$"):
@@ -279,9 +285,9 @@ def test_services_behind_gateways_are_filtered() -> None:
     server.call(methods.CATALOG_REGISTER, registration(service=service))
     request = o.ServiceSpecificRequest(service_name="ok-exit")
     found = server.call(methods.CATALOG_GATEWAY_SERVICES, request, only_ok())
-    assert [one.service.name for one in found.services] == ["ok-web"]
+    assert [service.service.name for service in found.services] == ["ok-web"]
     dump = server.call(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request).dump
-    assert [(one.gateway_service.service.name, one.node is None) for one in dump] == [
+    assert [(row.gateway_service.service.name, row.node is None) for row in dump] == [
         ("db", True),
         ("ok-web", False),
     ]
@@ -296,7 +302,9 @@ def test_services_behind_gateways_are_filtered() -> None:
 _HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 _FAR = {"Kind": "service-resolver", "Name": "far",
         "Failover": {"*": {"Datacenters": [f"dc{number}" for number in range(2000)]}}}  # fmt: skip
-ALL_BUT_DB = may('service_prefix "" { policy = "write" } service "db" { policy = "deny" }')
+ALL_BUT_DB = authorizer_for(
+    'service_prefix "" { policy = "write" } service "db" { policy = "deny" }'
+)
 
 
 def _router(to: str) -> Any:
@@ -379,7 +387,9 @@ def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None
     check = m.IntentionQueryCheck(source_type="consul")
     for method in (methods.INTENTION_MATCH, methods.INTENTION_CHECK):
         with pytest.raises(PermissionDeniedError):
-            server.call(method, m.IntentionQueryRequest(match=match, check=check), may(""))
+            server.call(
+                method, m.IntentionQueryRequest(match=match, check=check), authorizer_for("")
+            )
 
 
 def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:

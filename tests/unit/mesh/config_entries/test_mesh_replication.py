@@ -87,9 +87,9 @@ def test_only_what_differs_is_written() -> None:
         entry("service-defaults", "c"),
     ]
     gone, changed = difference(ours, theirs)
-    assert (gone, [one.name for one in changed]) == ([], ["b", "c"])
+    assert (gone, [row.name for row in changed]) == ([], ["b", "c"])
     gone, changed = difference(theirs, ours[:1])
-    assert ([one.name for one in gone], changed) == (["b", "c"], [])
+    assert ([row.name for row in gone], changed) == (["b", "c"], [])
 
 
 def test_entries_come_in_an_order_in_which_each_is_valid() -> None:
@@ -104,7 +104,7 @@ def test_entries_come_in_an_order_in_which_each_is_valid() -> None:
     server: Any = Secondary()
     status = copy(server, rows)
     kinds = [request.entry.kind for _, request in server.applied]
-    assert kinds == [one.kind for one in in_order(rows)]
+    assert kinds == [row.kind for row in in_order(rows)]
     assert kinds[:3] == ["service-defaults", "service-resolver", "service-splitter"]
     assert status.lag == 0
     server.applied.clear()
@@ -117,7 +117,7 @@ def test_entries_come_in_an_order_in_which_each_is_valid() -> None:
     ]  # fmt: skip
 
 
-def test_what_does_not_fit_yet_comes_again_after_the_rest() -> None:
+def test_an_entry_that_does_not_fit_yet_is_retried_after_the_rest() -> None:
     """A subset goes, and the splitter that led there leads elsewhere: the splitter must be first."""
     before = [
         entry("service-defaults", "web", Protocol="http"),
@@ -136,19 +136,19 @@ def test_what_does_not_fit_yet_comes_again_after_the_rest() -> None:
     assert kinds == ["service-resolver", "service-splitter", "service-resolver"]
 
 
-def test_what_never_fits_is_an_error() -> None:
+def test_an_entry_that_never_fits_is_an_error() -> None:
     server: Any = Secondary()
     wrong = entry("service-splitter", "web", Splits=[{"Weight": 100}])
     with pytest.raises(StateError, match="does not permit advanced routing"):
         copy(server, [wrong, entry("service-defaults", "other")])
-    assert [one.name for one in server.store.config_entries.all().value] == ["other"]
+    assert [item.name for item in server.store.config_entries.all().value] == ["other"]
 
 
-async def test_the_primary_is_asked_with_the_replication_token() -> None:
-    answers = {methods.CONFIG_ENTRY_LIST_ALL: SimpleNamespace(index=7, entries=())}
-    server: Any = Secondary(answers=answers)
+async def test_the_primary_is_queried_with_the_replication_token() -> None:
+    responses = {methods.CONFIG_ENTRY_LIST_ALL: SimpleNamespace(index=7, entries=())}
+    server: Any = Secondary(responses=responses)
     assert (await ConfigEntryReplica(server).fetch(5, "secret"))[0] == 7
-    ((_, request),) = server.asked
+    ((_, request),) = server.requests
     assert (request.token, request.min_query_index, request.require_consistent) == (
         "secret",
         5,
@@ -171,7 +171,7 @@ async def test_a_new_primary_begins_with_its_entries() -> None:
     await server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))
     await bootstrap_config_entries(server)
     rows = server.store.config_entries.all().value
-    assert [(one.name, one.protocol) for one in rows] == [("a", "grpc"), ("b", "")]
+    assert [(row.name, row.protocol) for row in rows] == [("a", "grpc"), ("b", "")]
     other: Any = Secondary(entries=entries)
     await bootstrap_config_entries(other)
     assert other.applied == [], "secondaries copy the primary's"

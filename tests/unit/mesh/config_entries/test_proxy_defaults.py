@@ -11,7 +11,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.resolve import merged
 from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.rpc import methods
-from tests.support.http_asking import ask, make
+from tests.support.http_requests import make, send_request
 from tests.support.why_support import Datacenter
 
 
@@ -21,7 +21,10 @@ async def test_another_name_does_not_stand_for_global() -> None:
         with pytest.raises(ConfigEntryError, match='only "global"'):
             Datacenter("dc1").call(method, request)
     api, agent = make()
-    assert b'only "global"' in (await ask(api, "DELETE", "/v1/config/proxy-defaults/foobar")).body
+    assert (
+        b'only "global"'
+        in (await send_request(api, "DELETE", "/v1/config/proxy-defaults/foobar")).body
+    )
     assert not agent.calls
 
 

@@ -21,7 +21,7 @@ from proconsul.interfaces.http.intentions import view
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
-from tests.support.endpoint_support import may
+from tests.support.endpoint_support import authorizer_for
 from tests.support.why_support import TwoDatacenters, to_api
 
 JWT = {"Providers": [{"Name": "login"}]}
@@ -157,7 +157,7 @@ def test_without_the_keys_a_source_is_denied(
     mesh: TwoDatacenters, policy: str, allows: bool
 ) -> None:
     found = mesh.dc1.call(
-        methods.INTENTION_MATCH, MATCH, may(f'service "api" {{ policy = "{policy}" }}')
+        methods.INTENTION_MATCH, MATCH, authorizer_for(f'service "api" {{ policy = "{policy}" }}')
     )
     access = access_of(found.matches[0], default_allows=True, providers=found.jwt_providers)
     assert bool(access.sources["web"]) is allows

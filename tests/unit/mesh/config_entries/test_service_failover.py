@@ -1,4 +1,4 @@
-"""Who may write `service-failover` entries, and what servers make of them."""
+"""A token that may write `service-failover` entries, and what servers make of them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import EndpointTable
 from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
-from tests.support.endpoint_support import ServerInMemory, may
+from tests.support.endpoint_support import ServerInMemory, authorizer_for
 
 OPERATOR, NODES = 'operator = "write"', 'node_prefix "" { policy = "read" } '
 SERVICES = NODES + 'service_prefix "" { policy = "write" }'
@@ -36,7 +36,9 @@ def server() -> Any:
 
 def write(server: Any, name: str, rules: str, mode: str = "nearest") -> None:
     entry = from_map({"Kind": "service-failover", "Name": name, "Mode": mode})
-    server.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", entry), may(rules))
+    server.call(
+        methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", entry), authorizer_for(rules)
+    )
 
 
 @pytest.mark.parametrize(
@@ -54,7 +56,7 @@ def test_an_entry_is_refused(server: Any, name: str, rules: str, mode: str, erro
         write(server, name, rules, mode)
 
 
-def test_it_is_refused_beside_a_server_of_consul(server: Any) -> None:
+def test_the_entry_is_refused_beside_a_server_of_consul(server: Any) -> None:
     server.has_consul_servers = lambda: True
     with pytest.raises(ProconsulError, match=r"service-failover entries are refused.*Consul 1\.8"):
         write(server, "*", OPERATOR)
@@ -63,7 +65,7 @@ def test_it_is_refused_beside_a_server_of_consul(server: Any) -> None:
 async def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> None:
     def lookup(rules: str = SERVICES) -> tuple[int, Any]:
         request = ServiceSpecificRequest(service_name="api", with_failover=True)
-        response = server.call(methods.HEALTH_SERVICE_NODES, request, may(rules))
+        response = server.call(methods.HEALTH_SERVICE_NODES, request, authorizer_for(rules))
         return response.index, response.failover or []
 
     write(server, "*", OPERATOR)

@@ -19,7 +19,7 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import EndpointTable
-from tests.support.endpoint_support import ServerInMemory, may
+from tests.support.endpoint_support import ServerInMemory, authorizer_for
 
 KIND = "service-intentions"
 DENIED = {"Name": "web", "Action": "deny"}
@@ -99,12 +99,12 @@ def test_an_entry_from_a_later_consul_is_normalised_and_survives_a_snapshot() ->
     old = {"Namespace": "default", "LegacyID": "a", "LegacyCreateTime": "2020-01-01T00:00:00Z"}
     server.write(entry(DENIED | {"Name": "*"}, DENIED | old, Partition="default"))
     restored.fsm.restore(server.fsm.snapshot())
-    answer = restored.call(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name="db"))
-    assert json_view(answer.entry)["Sources"] == [
+    response = restored.call(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name="db"))
+    assert json_view(response.entry)["Sources"] == [
         {"Name": "web", "Action": "deny", "Precedence": 9, "Type": "consul"},
         {"Name": "*", "Action": "deny", "Precedence": 8, "Type": "consul"},
     ]
-    assert (answer.index, restored.listed()) == (server.index, server.listed())
+    assert (response.index, restored.listed()) == (server.index, server.listed())
 
 
 @pytest.mark.parametrize("defaults", [HTTP, ALL_HTTP])
@@ -118,16 +118,18 @@ def test_a_service_with_permissions_keeps_its_protocol(defaults: dict[str, Any])
 
 
 def test_entries_need_the_permissions_to_intentions() -> None:
-    server, owner = Server(), may('service "db" { policy = "write" }')
+    server, owner = Server(), authorizer_for('service "db" { policy = "write" }')
     server.write(
-        entry(DENIED), "Apply", may('service "db" { policy = "read", intentions = "write" }')
+        entry(DENIED),
+        "Apply",
+        authorizer_for('service "db" { policy = "read", intentions = "write" }'),
     )
     for method in ("Apply", "Delete"):
         with pytest.raises(PermissionDeniedError):
             server.write(entry(DENIED), method, owner)
     with pytest.raises(PermissionDeniedError):
         server.delete(server.listed()[0].id, owner)
-    blind = may('service "db" { policy = "read", intentions = "deny" }')
+    blind = authorizer_for('service "db" { policy = "read", intentions = "deny" }')
     for method, request in (
         (methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=KIND)),
         (methods.INTENTION_LIST, DCSpecificRequest(stored_intentions=True)),

@@ -24,19 +24,19 @@ from tests.support.secondary_support import Secondary, commit
 
 
 def intention(number: int, **fields: Any) -> ixn.Intention:
-    one = ixn.Intention(id=f"{number:08}-0000-4000-8000-000000000000", source_name=f"s{number}",
+    first = ixn.Intention(id=f"{number:08}-0000-4000-8000-000000000000", source_name=f"s{number}",
                         destination_name="d", action="allow", **fields)  # fmt: skip
-    return ixn.with_hash(ixn.completed(one))
+    return ixn.with_hash(ixn.completed(first))
 
 
 def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
     return commit(IntentionReplica(server), Remote(rows, list(entries)))
 
 
-async def test_the_primary_is_asked_with_the_replication_token() -> None:
-    server: Any = Secondary(answers={methods.INTENTION_LIST: ixn.IndexedIntentions(index=8)})
+async def test_the_primary_is_queried_with_the_replication_token() -> None:
+    server: Any = Secondary(responses={methods.INTENTION_LIST: ixn.IndexedIntentions(index=8)})
     assert await IntentionReplica(server).fetch(6, "secret") == (8, Remote([], []))
-    ((_, request),) = server.asked
+    ((_, request),) = server.requests
     assert request == DCSpecificRequest(
         datacenter="dc1",
         token="secret",
@@ -53,8 +53,8 @@ def test_intentions_are_copied_by_their_hashes() -> None:
     assert [type_ for type_, _ in server.applied] == [MessageType.TXN]
     changed = ixn.with_hash(replace(first, description="new"))
     copy(server, [changed])
-    (one,) = run_to_completion(server.store.intentions.all()).value.all
-    assert (one.id, one.description, one.hash) == (first.id, "new", changed.hash)
+    (single,) = run_to_completion(server.store.intentions.all()).value.all
+    assert (single.id, single.description, single.hash) == (first.id, "new", changed.hash)
     count = len(server.applied)
     copy(server, [changed])
     assert len(server.applied) == count
@@ -73,10 +73,10 @@ def test_intentions_that_change_places_are_followed() -> None:
     for order in (after, after[::-1]):
         assert copy(server, order).lag == 0
         found = {
-            one.id: one.source_name
-            for one in run_to_completion(server.store.intentions.all()).value.all
+            item.id: item.source_name
+            for item in run_to_completion(server.store.intentions.all()).value.all
         }
-        assert found == {one.id: one.source_name for one in after}
+        assert found == {row.id: row.source_name for row in after}
         copy(server, before)
     count = len(server.applied)
     copy(server, before)

@@ -137,13 +137,15 @@ async def test_remote_gateways_by_wan_address_and_server_traffic_to_those_that_e
 
 async def test_order_does_not_matter() -> None:
     nodes = [instance(f"10.2.0.{n}") for n in range(1, 5)]
-    one = await build(federation={"dc2": nodes, "dc3": nodes}, servers=nodes, services={"a": nodes})
+    first = await build(
+        federation={"dc2": nodes, "dc3": nodes}, servers=nodes, services={"a": nodes}
+    )
     other = await build(
         federation={"dc3": nodes[::-1], "dc2": nodes[2:] + nodes[:3]},
         servers=nodes[::-1],
         services={"a": nodes[::-1]},
     )
-    assert one == other
+    assert first == other
 
 
 async def test_local_parts_by_lan_address_and_health() -> None:

@@ -175,7 +175,7 @@ async def test_a_change_of_one_service_touches_nothing_else_in_a_gateway(agent: 
     assert changes(seen) == {(ENDPOINT, "db")}
 
 
-async def test_a_gateway_asks_for_all_instances_if_it_lacks_an_unchanged_service(
+async def test_a_gateway_requests_all_instances_if_it_lacks_an_unchanged_service(
     agent: Agent,
 ) -> None:
     seen = agent.serve(GATEWAY)
@@ -341,7 +341,7 @@ async def start_envoy(agent: Agent, token: str = "Envoy's") -> ResourceSet:
 async def stop_servers(agent: Agent) -> None:
     await settle()
     agent.servers.deleted_tokens.clear()
-    for name in list(agent.servers.answers):
+    for name in list(agent.servers.responses):
         agent.servers.set(name, NoServersError())
     await asyncio.sleep(600)
 

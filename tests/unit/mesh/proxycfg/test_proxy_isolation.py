@@ -94,7 +94,7 @@ async def test_an_upstream_whose_query_hangs_stays_as_it_is_and_delays_no_other(
     agent: Agent,
 ) -> None:
     seen = await served(agent, sidecar(TO_ODD, TO_DB))
-    del agent.servers.answers["DiscoveryChain.Get odd"]
+    del agent.servers.responses["DiscoveryChain.Get odd"]
     agent.state.add_service(sidecar(replace(TO_ODD, config={"protocol": "http"}), TO_DB), "own")
     assert await follows_db(agent, seen)
     assert seen[-1].of_type(LISTENER) == seen[0].of_type(LISTENER)

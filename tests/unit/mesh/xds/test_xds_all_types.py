@@ -28,7 +28,7 @@ class Client:
 
     def __init__(self, call: Any) -> None:
         self._call = call
-        self._asked: set[tuple[str, str]] = set()
+        self._requested: set[tuple[str, str]] = set()
 
     async def start(self) -> None:
         await self._call.write(request(CLUSTER, proxy_id="web"))
@@ -44,8 +44,8 @@ class Client:
         names = [resource.name for resource in response.resources]
         await self._call.write(request(kind, response_nonce=response.nonce))
         for referred in REFERS_TO.get(kind, ()):
-            new = [name for name in names if (referred, name) not in self._asked]
-            self._asked |= {(referred, name) for name in new}
+            new = [name for name in names if (referred, name) not in self._requested]
+            self._requested |= {(referred, name) for name in new}
             changes = {"resource_names_subscribe": new, "resource_names_unsubscribe": gone}
             if new or gone:
                 await self._call.write(request(referred, **changes))

@@ -47,6 +47,6 @@ def test_all_fields_that_we_use_are_decoded() -> None:
     ],
     ids=lambda value: repr(value[:12]),
 )
-def test_what_is_refused(data: bytes, text: str) -> None:
+def test_invalid_requests_are_refused(data: bytes, text: str) -> None:
     with pytest.raises(WireError, match=text):
         decode_request(data)

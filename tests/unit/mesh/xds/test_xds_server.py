@@ -138,7 +138,9 @@ async def test_stream_from_start_to_end() -> None:
         assert source.token == "secret"
 
 
-async def test_what_strangers_ask_for_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_of_unauthorized_clients_are_not_examined(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     handled: list[DeltaRequest] = []
     monkeypatch.setattr(Subscriptions, "handle", lambda _self, request: handled.append(request))
     async with xds_server() as (_, _, dial):
@@ -244,7 +246,7 @@ async def test_port_in_use_is_an_error_that_names_it() -> None:
             await XdsServer(XdsConfig(binds=(bind,)), source.watch).start()
 
 
-async def test_stop_ends_streams() -> None:
+async def test_stop_closes_streams() -> None:
     async with xds_server(stop_grace_s=0.05) as (server, source, dial):
         call = dial()
         await call.write(request(proxy_id="gw"))

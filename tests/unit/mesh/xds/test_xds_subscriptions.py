@@ -73,7 +73,7 @@ def connected(clusters: dict[str, str], listener: str = "1") -> Subscriptions:
     return subscriptions
 
 
-def test_start_sends_each_kind_as_it_is_asked_for() -> None:
+def test_start_sends_each_kind_as_it_is_requested() -> None:
     subscriptions = Subscriptions()
     handle(subscriptions, DeltaRequest(CLUSTER))
     assert subscriptions.poll(0) == []
@@ -242,7 +242,7 @@ def test_subscribing_again_sends_again() -> None:
     assert names(subscriptions.poll(0)) == [("ClusterLoadAssignment", ["a"], [])]
 
 
-def test_answer_with_an_old_nonce_is_none() -> None:
+def test_a_response_with_an_old_nonce_is_none() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(target({"a": "2"}, "1"))
     subscriptions.poll(0)
@@ -357,11 +357,11 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
 
 
 def test_many_unknown_names_are_reported_in_batches() -> None:
-    subscriptions, asked = connected({"a": "1"}), tuple(map(str, range(10_000)))
-    subscriptions.handle(DeltaRequest(CLUSTER, asked))
+    subscriptions, requested = connected({"a": "1"}), tuple(map(str, range(10_000)))
+    subscriptions.handle(DeltaRequest(CLUSTER, requested))
     removed: list[str] = []
     while responses := subscriptions.poll(0):
         assert len(responses[0].removed) <= REMOVALS_MAX
         removed += responses[0].removed
         ack(subscriptions, *responses)
-    assert sorted(removed) == sorted(asked)
+    assert sorted(removed) == sorted(requested)

@@ -155,7 +155,7 @@ def test_interim_streamed_and_bodiless_responses_are_translated(serve: Serve) ->
     serve(test)
 
 
-def test_refused_and_slow_requests_end_only_their_own_streams(serve: Serve) -> None:
+def test_refused_and_slow_requests_close_only_their_own_streams(serve: Serve) -> None:
     async def test(world: World, server: HttpServer, client: Http2Client) -> None:
         refused, large = (client.begin(b"PUT", path, end=False) for path in (b"/refuse", b"/a"))
         await client.send(large, bytes(101))

@@ -69,7 +69,7 @@ async def test_other_requests_are_evaluated_one_by_one(request_: bytes, may_shar
         assert [request.copies for request in world.requests] == [0, 0, 0]
 
 
-async def test_the_others_are_answered_if_the_first_client_hangs_up() -> None:
+async def test_the_others_are_served_if_the_first_client_hangs_up() -> None:
     async with serving() as (world, server, _):
         first, *others = three_clients(server, WAIT)
         await until(lambda: world.waiting == 1)
@@ -78,7 +78,7 @@ async def test_the_others_are_answered_if_the_first_client_hangs_up() -> None:
         assert len(world.requests) == 1, "their wait must not begin again"
 
 
-async def test_a_request_behind_a_shared_one_is_answered_after_it() -> None:
+async def test_a_request_behind_a_shared_one_is_served_after_it() -> None:
     async with serving() as (world, server, _):
         clients = three_clients(server, WAIT)
         clients[2].connection.data_received(b"GET /next HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -104,7 +104,7 @@ async def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> No
         assert [request.copies for request in world.requests] == [2]
 
 
-async def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_answered(
+async def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_served(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(batching, "BATCH_S", 3600)

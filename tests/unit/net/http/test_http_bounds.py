@@ -80,7 +80,7 @@ async def test_refused_bodies_are_discarded_a_few_reads_in_each_loop_iteration()
     await server.aclose(0)
 
 
-async def test_who_goes_on_sending_a_refused_body_is_cut_off() -> None:
+async def test_a_client_that_goes_on_sending_a_refused_body_is_cut_off() -> None:
     async with serving(linger_s=0.05) as (_, server, connect):
         reader, writer = await connect()
         writer.write(b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 5000000\r\n\r\n")
@@ -105,7 +105,7 @@ async def test_requests_behind_one_that_waits_are_bounded_in_bytes() -> None:
         assert len(world.requests) == 1
 
 
-async def test_all_that_was_sent_ahead_is_answered_in_the_end() -> None:
+async def test_all_that_was_sent_ahead_is_served_in_the_end() -> None:
     size = 300_000
     async with serving(read_ahead_bytes_max=1000, half_close_grace_s=10) as (
         world,
@@ -126,7 +126,7 @@ async def test_all_that_was_sent_ahead_is_answered_in_the_end() -> None:
         assert server._received.total == 0
 
 
-async def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_gives_way() -> (
+async def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_is_evicted() -> (
     None
 ):
     async with serving(received_bytes_max=100_000) as (_, server, connect):
@@ -146,7 +146,7 @@ async def test_unfinished_bodies_are_bounded_over_all_connections_and_the_larges
         assert server._received.total == 0
 
 
-async def test_bodies_of_requests_that_are_being_answered_count_too() -> None:
+async def test_bodies_of_requests_that_are_being_served_count_too() -> None:
     async with serving(received_bytes_max=100_000) as (world, _, connect):
         reader, writer = await connect()
         writer.write(
@@ -177,8 +177,8 @@ async def test_a_connection_whose_requests_were_dropped_ends_with_the_response_i
         (connection,) = server._connections
         await until(lambda: connection._last)
         world.gate.set()
-        answer = await reader.read()
-        assert answer.endswith(b"Connection: close\r\nContent-Length: 6\r\n\r\nwaited")
+        result = await reader.read()
+        assert result.endswith(b"Connection: close\r\nContent-Length: 6\r\n\r\nwaited")
         assert len(world.requests) == 1
 
 
@@ -233,17 +233,17 @@ async def test_one_large_response_for_many_clients_is_in_memory_once() -> None:
 async def test_of_too_many_unread_responses_those_go_that_are_taken_most_slowly() -> None:
     async with serving(unsent_bytes_max=12 << 20) as (world, server, connect):
 
-        async def ask() -> Any:
+        async def send_request() -> Any:
             reader, writer = await connect()
             writer.transport.pause_reading()
             writer.write(b"GET /own HTTP/1.1\r\nHost: x\r\n\r\n")
             return reader, writer
 
-        await ask()
+        await send_request()
         await until(lambda: len(server._unsent) == 1)
         (first,) = server._unsent._sizes
         await until(lambda: first._outgoing.busy)
-        reader, writer = await ask()
+        reader, writer = await send_request()
         await until(lambda: len(world.requests) == 2)
         await until(lambda: first not in server._connections)
         writer.transport.resume_reading()

@@ -126,7 +126,7 @@ async def test_head_has_length_but_no_body() -> None:
         ),
     ],
 )
-async def test_what_is_refused(raw: bytes, status: bytes) -> None:
+async def test_invalid_requests_are_refused(raw: bytes, status: bytes) -> None:
     async with serving(header_bytes_max=4096, headers_max=20, body_bytes_max=100) as (
         world,
         _,
@@ -134,9 +134,9 @@ async def test_what_is_refused(raw: bytes, status: bytes) -> None:
     ):
         reader, writer = await connect()
         writer.write(raw)
-        answer = await reader.read()
-        assert answer.startswith(b"HTTP/1.1 " + status)
-        assert b"Connection: close\r\n" in answer
+        result = await reader.read()
+        assert result.startswith(b"HTTP/1.1 " + status)
+        assert b"Connection: close\r\n" in result
         assert not world.requests
 
 
@@ -241,7 +241,7 @@ async def test_half_close_still_gets_the_response() -> None:
         assert (await again.read()).endswith(b"/now|")
 
 
-async def test_failing_handlers_answer_500(caplog: pytest.LogCaptureFixture) -> None:
+async def test_failing_handlers_return_500(caplog: pytest.LogCaptureFixture) -> None:
     async with serving() as (_, _, connect):
         for target in (b"/crash", b"/late-crash"):
             reader, writer = await connect()
@@ -254,9 +254,9 @@ async def test_too_many_connections_of_one_client() -> None:
     async with serving(connections_per_client_max=2) as (_, server, connect):
         kept = [await connect() for _ in range(2)]
         reader, _ = await connect()
-        answer = await reader.read()
-        assert answer.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
-        assert answer.endswith(
+        result = await reader.read()
+        assert result.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
+        assert result.endswith(
             b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
         )
         kept[0][1].close()
@@ -334,8 +334,8 @@ async def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() ->
         await asyncio.Event().wait()
         return Response(200, b"")
 
-    async def outer(answer: Coroutine[Any, Any, Response]) -> Response:
-        return await answer
+    async def outer(result: Coroutine[Any, Any, Response]) -> Response:
+        return await result
 
     server = HttpServer(lambda _request: outer(inner()))
     connection = HttpConnection(server)
@@ -347,7 +347,7 @@ async def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() ->
     await server.aclose(0)
 
 
-async def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing() -> None:
+async def test_only_a_request_that_arrives_whole_and_alone_is_served_without_parsing() -> None:
     async with serving() as (world, server, connect):
         known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
         server.batcher = GetBatcher(
@@ -356,19 +356,19 @@ async def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_p
         )
         reader, writer = await connect()
 
-        async def answers(*parts: bytes) -> list[bytes]:
+        async def responses(*parts: bytes) -> list[bytes]:
             for part in parts:
                 writer.write(part)
                 await asyncio.sleep(0.02)
             return [(await response(reader))[1] for _ in range(b"".join(parts).count(b"GET"))]
 
-        assert await answers(known) == [b"recalled"]
-        assert await answers(known[:9], known[9:]) == [b"/known|"]
+        assert await responses(known) == [b"recalled"]
+        assert await responses(known[:9], known[9:]) == [b"/known|"]
         assert world.requests[-1].received == b""
-        assert await answers(known + known) == [b"/known|", b"/known|"]
+        assert await responses(known + known) == [b"/known|", b"/known|"]
         other = known.replace(b"known", b"other")
-        assert await answers(other) == [b"/other|"]
+        assert await responses(other) == [b"/other|"]
         assert world.requests[-1].received == other
         put = b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(known)
-        assert await answers(put, known) == [b"/a|" + known]
-        assert await answers(known) == [b"recalled"]
+        assert await responses(put, known) == [b"/a|" + known]
+        assert await responses(known) == [b"recalled"]

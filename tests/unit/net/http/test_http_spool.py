@@ -98,7 +98,7 @@ async def test_a_spooled_body_is_bounded_by_a_limit_of_its_own() -> None:
         assert (await response(reader))[0] == 413
 
 
-async def test_what_is_not_admitted_is_not_kept_however_large() -> None:
+async def test_a_body_that_is_not_admitted_is_not_kept_however_large() -> None:
     async with serving() as (server, connect):
         for target in (b"/spool", b"/other"):
             reader, writer = await connect()

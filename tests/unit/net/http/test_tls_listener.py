@@ -64,7 +64,7 @@ def connections(port: int, count: int) -> Iterator[list[socket.socket]]:
 
 
 @on_both_loops
-async def test_requests_are_answered(tmp_path: Path) -> None:
+async def test_requests_are_served(tmp_path: Path) -> None:
     async with serving(tmp_path) as (_, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -167,7 +167,7 @@ async def test_a_client_has_only_so_many_unfinished_handshakes(tmp_path: Path) -
             await asyncio.sleep(0.01)
 
 
-async def test_who_says_nothing_is_not_waited_for(tmp_path: Path) -> None:
+async def test_a_silent_client_is_not_waited_for(tmp_path: Path) -> None:
     async with serving(tmp_path, handshake_timeout_s=0.05) as (_, port):
         with connections(port, 1) as clients:
             assert await asyncio.to_thread(clients[0].recv, 1) == b""

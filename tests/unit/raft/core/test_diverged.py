@@ -153,7 +153,7 @@ def _request(leader: Raft, follower: Raft, until: float) -> list[str]:
         leader.handle_timer(now)
 
 
-def test_it_catches_up_with_a_leader_that_has_no_snapshot() -> None:
+def test_a_diverged_server_catches_up_with_a_leader_that_has_no_snapshot() -> None:
     leader, follower = _leader(), _server("a", MemoryLogStore(), OUTSIDE)
     assert "snapshot" not in _request(leader, follower, 1.0)
     assert follower.state.commit_index == leader.state.log.last_index

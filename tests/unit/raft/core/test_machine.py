@@ -63,9 +63,9 @@ def _replies(outputs: list[RaftOutput]) -> list[Reply]:
 
 def _respond_to_pre_votes(raft: Raft, now: float, *, granted: bool) -> None:
     """The other voters respond to the pre-vote requests."""
-    asked = [s for o in _outputs(raft) for s in o.send if isinstance(s, Send)]
-    assert all(isinstance(send.request, RequestPreVoteRequest) for send in asked)
-    for send in asked:
+    requests = [s for o in _outputs(raft) for s in o.send if isinstance(s, Send)]
+    assert all(isinstance(send.request, RequestPreVoteRequest) for send in requests)
+    for send in requests:
         term = raft.state.term + granted
         raft.response(send.rid, RequestPreVoteResponse(term, granted), now)
 
@@ -188,9 +188,9 @@ def test_an_election_after_others_does_not_claim_that_the_leader_is_gone(
     assert at is not None
     raft.handle_timer(at)
     _respond_to_pre_votes(raft, at, granted=True)
-    asked = [s.request for o in _outputs(raft) for s in o.send_durable if isinstance(s, Send)]
-    assert asked
-    assert not any(getattr(request, "leadership_transfer", True) for request in asked)
+    requests = [s.request for o in _outputs(raft) for s in o.send_durable if isinstance(s, Send)]
+    assert requests
+    assert not any(getattr(request, "leadership_transfer", True) for request in requests)
 
 
 def test_a_leader_that_is_heard_after_all_is_followed() -> None:
@@ -242,7 +242,7 @@ def test_no_single_request_uses_up_the_terms(term: int) -> None:
     assert raft.state.term == 0
 
 
-def test_a_leader_steps_down_when_its_lease_ends() -> None:
+def test_a_leader_steps_down_when_its_lease_expires() -> None:
     raft = _machine()
     raft.start(0.0)
     raft.bootstrap(_three(), 0.0)
@@ -271,7 +271,7 @@ def test_a_log_that_does_not_reach_back_to_its_snapshot_names_the_remedy() -> No
     assert Log(store, 123, 1).last_index == 129
 
 
-def test_a_server_that_was_never_reached_gets_one_entry_until_it_answers() -> None:
+def test_a_server_that_was_never_reached_gets_one_entry_until_it_responds() -> None:
     raft = _machine()
     raft.start(0.0)
     raft.bootstrap(Configuration((RaftPeer(Suffrage.VOTER, "a", "a:1"),)), 0.0)

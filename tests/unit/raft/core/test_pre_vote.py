@@ -221,7 +221,7 @@ def test_a_server_that_knows_pre_votes_speaks_for_those_that_do_not() -> None:
     assert raft.state.term == TERM
 
 
-def test_among_servers_without_pre_votes_a_leader_has_time_to_find_who_returns() -> None:
+def test_among_servers_without_pre_votes_a_leader_has_time_to_find_a_returning_server() -> None:
     raft = _server()
     now, sends = _times_out(raft)
     for send in sends.values():
@@ -305,7 +305,7 @@ def test_an_unknown_candidate_needs_a_recent_log_and_a_silent_leader(
     assert (raft.state.hard.candidate == b"z:1") is granted
 
 
-def _asked_by_unelectable(raft: Raft, now: float) -> list[object]:
+def _requested_by_unelectable(raft: Raft, now: float) -> list[object]:
     raft.request(1, RequestPreVoteRequest(50, b"c:1", b"c", 9, 9), now, electable=False)
     raft.request(
         2, RequestVoteRequest(50, b"c:1", 9, 9, leadership_transfer=True), now, electable=False
@@ -315,7 +315,7 @@ def _asked_by_unelectable(raft: Raft, now: float) -> list[object]:
 
 
 def test_an_unelectable_candidate_gets_no_vote_and_deposes_nobody() -> None:
-    assert _asked_by_unelectable(_server(), 0.0) == [
+    assert _requested_by_unelectable(_server(), 0.0) == [
         RequestPreVoteResponse(TERM, False),
         RequestVoteResponse(TERM, False),
     ]
@@ -338,5 +338,5 @@ def test_a_server_without_a_leader_overtakes_an_unelectable_candidate() -> None:
     raft = _server()
     now, _ = _times_out(raft)
     election_at = raft.state.election_at
-    assert _asked_by_unelectable(raft, now)[1] == RequestVoteResponse(50, False)
+    assert _requested_by_unelectable(raft, now)[1] == RequestVoteResponse(50, False)
     assert _times_out(raft)[0] == election_at

@@ -127,7 +127,7 @@ def test_followers_are_sent_the_snapshot_and_then_the_noop() -> None:
     assert raft.state.commit_index == 102
 
 
-def test_a_lost_term_ends_it() -> None:
+def test_a_lost_term_aborts_the_restore() -> None:
     raft = leader()
     meta = raft.begin_restore(5)
     raft.request(object(), AppendEntriesRequest(raft.state.term + 1, b"b:1"), 1.0)

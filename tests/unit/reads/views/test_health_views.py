@@ -76,7 +76,7 @@ async def test_an_invalid_filter_fails_before_the_wait(client: Client) -> None:
 
 async def test_a_silent_server_shows_in_the_age_and_then_ends_reads(client: Client) -> None:
     for path in (CACHED, STALE, STALE):
-        await client.http.ask(path, "app")
+        await client.http.send_request(path, "app")
     client.is_silent = True
     await asyncio.sleep(1.5)
     assert (await client.read()).last_contact_ns == pytest.approx(1.5e9, rel=0.01)
@@ -85,12 +85,12 @@ async def test_a_silent_server_shows_in_the_age_and_then_ends_reads(client: Clie
         await client.read(max_stale_duration_ns=10**9)
     await asyncio.sleep(1)
     assert not client.http.lookup(STALE, "app")
-    assert (await client.http.ask(STALE, "app")).status == 500
+    assert (await client.http.send_request(STALE, "app")).status == 500
     await asyncio.sleep(57.5)
-    assert b"Age: 60\r\nX-Cache: HIT" in (await client.http.ask(CACHED, "app")).head
+    assert b"Age: 60\r\nX-Cache: HIT" in (await client.http.send_request(CACHED, "app")).head
     assert not len(client.agent.cache)
     client.allow(nodes="x")
-    assert (await client.http.ask(CACHED, "app")).status == 500
+    assert (await client.http.send_request(CACHED, "app")).status == 500
 
 
 async def test_views_move_to_another_server_without_rows_or_wake_ups(client: Client) -> None:
@@ -117,12 +117,12 @@ async def test_an_expired_token_loses_its_watches_and_cached_responses(client: C
     client.set_token(raw_expiration_time=raw_bytes(encode_time(client.server.now_ns + 1)))
     watch = await client.watch()
     for path in (CACHED, STALE, STALE):
-        await client.http.ask(path, "app")
+        await client.http.send_request(path, "app")
     client.server.now_ns += 10**9
     with pytest.raises(AclNotFoundError):
         await asyncio.wait_for(watch, 2)
     assert not client.http.lookup(STALE, "app")
-    assert (await client.http.ask(CACHED, "app")).status == 403
+    assert (await client.http.send_request(CACHED, "app")).status == 403
 
 
 def dns_of(client: Client, **options: Any) -> DnsServer:
@@ -155,7 +155,7 @@ async def test_cached_responses_follow_their_own_view_only(client: Client) -> No
     dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     for _ in range(2):
         assert await addresses(dns, question) == ["10.0.0.1"]
-        assert b"Query-Backend: streaming" in (await client.http.ask(STALE, "app")).head
+        assert b"Query-Backend: streaming" in (await client.http.send_request(STALE, "app")).head
     await client.read(service_name="web2")
     client.register("n3", "web2")
     await asyncio.sleep(5)

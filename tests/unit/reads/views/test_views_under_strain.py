@@ -80,12 +80,12 @@ async def test_a_watch_does_not_go_back_to_the_state_of_a_lagging_server(client:
 
 async def test_cached_reads_do_not_freeze_while_a_server_has_no_capacity(client: Client) -> None:
     path = "/v1/health/service/web?cached"
-    await client.http.ask(path, "app")
+    await client.http.send_request(path, "app")
     client.error = remote_error(OverloadedError.MESSAGE)
     await asyncio.sleep(2)
     client.register("n2")
     await asyncio.sleep(40)
-    assert b'"n2"' in (await client.http.ask(path, "app")).body
+    assert b'"n2"' in (await client.http.send_request(path, "app")).body
 
 
 async def test_the_rate_limit_counts_new_views_and_no_heartbeats(client: Client) -> None:

@@ -165,7 +165,7 @@ async def test_a_peer_that_closes_while_a_long_request_waits_for_its_window() ->
     await pool.aclose()
 
 
-async def test_a_failed_dial_fails_all_who_wait_and_is_tried_again() -> None:
+async def test_a_failed_dial_fails_all_waiters_and_is_tried_again() -> None:
     pool, dialer = build()
     dialer.failure = HopError(DialStage.DIAL, "dc1", "nobody there")
     calls = [asyncio.create_task(pool.rpc(S1, "Test.Echo", b"\x80", soon())) for _ in range(5)]
@@ -189,7 +189,7 @@ async def test_a_dial_outlives_the_caller_that_began_it() -> None:
     await pool.aclose()
 
 
-async def test_what_leads_to_an_old_address_ends_when_a_server_moves() -> None:
+async def test_connections_to_an_old_address_are_closed_when_a_server_moves() -> None:
     pool, dialer = build()
     here, other = S1, Destination("dc1", "s2", ("10.0.0.2", 8300))
     there = Destination("dc1", "s1", ("10.0.0.9", 8300))
@@ -222,7 +222,7 @@ async def test_idle_connections_are_reaped() -> None:
 
 
 @pytest.mark.parametrize("broken", [True, False])
-async def test_a_broken_connection_is_told_apart_from_an_idle_one(broken: bool) -> None:
+async def test_a_broken_connection_is_distinguished_from_an_idle_one(broken: bool) -> None:
     dialer = MemoryDialer(Service())
     back: list[Destination] = []
     idle_s = 60.0 if broken else 0.05

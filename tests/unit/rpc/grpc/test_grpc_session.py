@@ -65,7 +65,7 @@ async def test_a_large_request_is_refused() -> None:
             await client.receive(await client.call("/", bytes(grpc.REQUEST_BYTES_MAX)))
 
 
-async def test_an_idle_peer_stays_for_as_long_as_it_answers_pings() -> None:
+async def test_an_idle_peer_stays_for_as_long_as_it_responds_to_pings() -> None:
     async with grpc_session() as (client, serving):
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(client.receive(1), 10 * grpc.KEEPALIVE_S)
@@ -82,7 +82,7 @@ ATTACKS = {
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-async def test_an_attack_ends_the_connection(name: str) -> None:
+async def test_an_attack_closes_the_connection(name: str) -> None:
     async with grpc_session() as (client, serving):
         await client.flush()
         await client.stream.write(ATTACKS[name])

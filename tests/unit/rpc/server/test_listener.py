@@ -79,19 +79,19 @@ async def test_many_handshakes_concurrently_do_not_hold_the_loop(
 ) -> None:
     """Raft and gossip live on it."""
 
-    async def watch(turns_s: list[float]) -> None:
+    async def watch(iterations_s: list[float]) -> None:
         while True:
             began = time.thread_time()
             await asyncio.sleep(0)
-            turns_s.append(time.thread_time() - began)
+            iterations_s.append(time.thread_time() - began)
 
-    async def shake_hands(turns_s: list[float]) -> None:
+    async def shake_hands(iterations_s: list[float]) -> None:
         service = Service()
         async with service.listening(tls) as listener:
             assert service.loop is not None
             clients = [await connect(listener.address, soon()) for _ in range(60)]
-            watching = asyncio.create_task(service.loop.run(watch(turns_s)))
-            await until(lambda: bool(turns_s))
+            watching = asyncio.create_task(service.loop.run(watch(iterations_s)))
+            await until(lambda: bool(iterations_s))
             first = (b"\x03" if wrapped else b"") + costly_hello()
             for client in clients:
                 client.write_nowait(first)
@@ -101,9 +101,9 @@ async def test_many_handshakes_concurrently_do_not_hold_the_loop(
             watching.cancel()
 
     def longest_iteration() -> float:
-        turns_s: list[float] = []
-        asyncio.run_coroutine_threadsafe(shake_hands(turns_s), loop).result()
-        return max(turns_s)
+        iterations_s: list[float] = []
+        asyncio.run_coroutine_threadsafe(shake_hands(iterations_s), loop).result()
+        return max(iterations_s)
 
     tls, loop = contexts(authority.server("s1", "dc1")), asyncio.get_running_loop()
     await asyncio.to_thread(assert_brief, longest_iteration, 0.04)
@@ -150,7 +150,7 @@ async def test_a_moved_connection_is_closed_by_its_new_loop_if_its_handler_is_ca
 
 
 @pytest.mark.parametrize("first", [2, 6, 7, 0x16, 0xFF])
-async def test_what_is_not_served_is_closed(first: int) -> None:
+async def test_a_connection_of_an_unsupported_protocol_is_closed(first: int) -> None:
     async with Service().listening() as listener:
         stream = await connect(listener.address, soon())
         await stream.write(bytes([first]))

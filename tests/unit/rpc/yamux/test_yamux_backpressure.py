@@ -10,10 +10,10 @@ from proconsul.rpc.yamux.session import CONTROL_BACKLOG_BYTES, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.waiting import until
 
-STREAMS, ANSWER = 200, bytes(range(256)) * 1200
+STREAMS, RESPONSE = 200, bytes(range(256)) * 1200
 
 
-async def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -> None:
+async def test_a_slow_reader_gets_all_responses_and_a_short_one_overtakes_them() -> None:
     async def main(stack: AsyncExitStack) -> None:
         accepted, sessions = list[YamuxStream](), list[YamuxSession]()
 
@@ -32,16 +32,16 @@ async def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -
 
         connection.pause_reading()
         for stream in accepted[:-1]:
-            stream.write_nowait(ANSWER)
+            stream.write_nowait(RESPONSE)
         accepted[-1].write_nowait(b"short")
         await asyncio.sleep(0)
         assert sessions[0].lower.write_buffer_size < CONTROL_BACKLOG_BYTES
         connection.resume_reading()
 
         assert await short.read() == b"short"
-        assert connection.bytes_received < STREAMS * len(ANSWER) / 4
+        assert connection.bytes_received < STREAMS * len(RESPONSE) / 4
         for stream in long:
-            assert await stream.read_exactly(len(ANSWER)) == ANSWER
+            assert await stream.read_exactly(len(RESPONSE)) == RESPONSE
 
     async with AsyncExitStack() as stack, asyncio.timeout(60):
         await main(stack)

@@ -74,7 +74,7 @@ def test_window_bounds_what_is_sent_until_it_is_consumed() -> None:
     assert client.send(stream, bytes(300_000)) == 200_000
 
 
-def test_a_peer_that_exceeds_the_window_ends_the_session() -> None:
+def test_a_peer_that_exceeds_the_window_closes_the_session() -> None:
     client, server = pair()
     stream = opened(client, server)
     header = wire.encode_header(wire.DATA, 0, stream, 262_145)
@@ -96,7 +96,7 @@ def test_reset_is_seen_and_late_data_is_dropped() -> None:
     assert len(client) == len(server) == 0
 
 
-def test_data_on_an_abandoned_stream_of_the_peers_is_answered_with_a_reset() -> None:
+def test_data_on_an_abandoned_stream_of_the_peers_gets_a_reset() -> None:
     client, server = pair()
     stream = opened(client, server)
     server.abandon(stream)
@@ -180,7 +180,7 @@ def test_a_refused_stream_gives_its_place_back() -> None:
         wire.encode_header(wire.GO_AWAY, 0, 0, 99),
     ],
 )
-def test_protocol_violations_end_the_session(frame: bytes) -> None:
+def test_protocol_violations_close_the_session(frame: bytes) -> None:
     _, server = pair()
     events = server.receive(frame, 0.0)
     assert isinstance(events[-1], SessionFailed)
@@ -223,14 +223,14 @@ def test_go_away_stops_new_streams_and_keeps_old_ones() -> None:
 def test_many_frames_together_are_handled_in_batches() -> None:
     server = SessionCore(YamuxConfig(), client=False, now=0.0)
     pings = [wire.encode_header(wire.PING, wire.SYN, 0, value) for value in range(2500)]
-    answers = []
+    responses = []
     server.receive(b"".join(pings), 0.0)
     while True:
-        answers.append(len(server.take_output()) // wire.HEADER_BYTES)
+        responses.append(len(server.take_output()) // wire.HEADER_BYTES)
         if not server.behind:
             break
         server.receive(b"", 0.0)
-    assert answers == [500] * 5
+    assert responses == [500] * 5
 
 
 def test_batches_are_smaller_with_many_streams_since_their_ids_may_collide() -> None:

@@ -30,7 +30,7 @@ NOBODY = authorizer([], default_allow=False)
 HOUR_NS = 3_600_000_000_000
 
 
-class Asked(AclInMemory):
+class AclEndpoints(AclInMemory):
     """A server's endpoints, called as the forwarder would."""
 
     def __init__(self, *where: Any, **settings: Any) -> None:
@@ -41,10 +41,10 @@ class Asked(AclInMemory):
         prepare = self._table[METHODS[f"ACL.{method}"]].prepare
         return request if prepare is None else prepare(request)
 
-    def __call__(self, method: str, request: Any, may: Authorizer = WRITER) -> Any:
+    def __call__(self, method: str, request: Any, permissions: Authorizer = WRITER) -> Any:
         endpoint = self._table[METHODS[f"ACL.{method}"]]
         request = self.prepared(method, request)
-        return run_blocking(endpoint.handler(request, Call(may, None)))
+        return run_blocking(endpoint.handler(request, Call(permissions, None)))
 
     def token(self, **fields: Any) -> t.ACLToken:
         made: t.ACLToken = self("TokenSet", r.ACLTokenSetRequest(acl_token=t.ACLToken(**fields)))
@@ -57,15 +57,15 @@ class Asked(AclInMemory):
 
 
 def test_tokens_get_ids_links_by_id_and_a_hash() -> None:
-    asked = Asked()
-    policy = asked.policy("p")
-    token = asked.token(policies=[t.ACLLink(name="P"), t.ACLLink(policy.id)], description="d")
+    endpoints = AclEndpoints()
+    policy = endpoints.policy("p")
+    token = endpoints.token(policies=[t.ACLLink(name="P"), t.ACLLink(policy.id)], description="d")
     assert not token.accessor_id.startswith("00000000")
     assert token.policies == [t.ACLLink(policy.id, "p")]
     assert token.created_ns == NOW_NS
     assert token.raw_hash is not None
-    assert asked.forgotten == [policy.id, token.secret_id]
-    updated = asked.token(accessor_id=token.accessor_id, description="e")
+    assert endpoints.forgotten == [policy.id, token.secret_id]
+    updated = endpoints.token(accessor_id=token.accessor_id, description="e")
     assert (updated.secret_id, updated.policies) == (token.secret_id, None)
     assert updated.created_ns == NOW_NS
 
@@ -81,57 +81,62 @@ def test_tokens_get_ids_links_by_id_and_a_hash() -> None:
 def test_a_key_with_two_values_is_refused_but_a_stored_policy_keeps_the_last(rules: str) -> None:
     """Consul #21908"""
     with pytest.raises(ProconsulError, match="Each argument can only be defined once"):
-        Asked().policy("p", rules=rules)
+        AclEndpoints().policy("p", rules=rules)
     stored = authorizer([parse_rules(rules)], default_allow=False)
     assert stored.acl_write() or stored.key_write("a")
 
 
 def test_a_policy_may_repeat_whole_blocks() -> None:
-    Asked().policy("p", rules='key "a" { policy = "deny" } key "a" { policy = "write" }')
-    Asked().policy("p", rules='{"key": [{"a": {"policy": "deny"}}, {"a": {"policy": "write"}}]}')
+    AclEndpoints().policy("p", rules='key "a" { policy = "deny" } key "a" { policy = "write" }')
+    AclEndpoints().policy(
+        "p", rules='{"key": [{"a": {"policy": "deny"}}, {"a": {"policy": "write"}}]}'
+    )
 
 
-def test_tokens_that_end() -> None:
-    asked = Asked()
-    token = asked.token(expiration_ttl_ns=HOUR_NS)
+def test_tokens_can_expire() -> None:
+    endpoints = AclEndpoints()
+    token = endpoints.token(expiration_ttl_ns=HOUR_NS)
     assert token.expires_ns == NOW_NS + HOUR_NS
     get = r.ACLTokenGetRequest(token_id=token.accessor_id, token_id_type=t.ID_ACCESSOR)
-    assert asked("TokenRead", get).token == token
-    asked.now_ns = NOW_NS + HOUR_NS + 1
-    assert asked("TokenRead", get).token is None
-    assert asked("TokenList", r.ACLTokenListRequest()).tokens == []
+    assert endpoints("TokenRead", get).token == token
+    endpoints.now_ns = NOW_NS + HOUR_NS + 1
+    assert endpoints("TokenRead", get).token is None
+    assert endpoints("TokenList", r.ACLTokenListRequest()).tokens == []
     # Replication must have it until the primary deletes it.
     batch = r.ACLTokenBatchGetRequest(accessor_ids=[token.accessor_id])
-    assert asked("TokenBatchRead", batch).tokens == [token]
+    assert endpoints("TokenBatchRead", batch).tokens == [token]
 
 
 @pytest.mark.parametrize("ttl_ns", [25 * HOUR_NS, 2**63 - 1])
 def test_a_token_may_live_longer_than_a_day(ttl_ns: int) -> None:
     """Consul #17066."""
-    assert Asked().token(expiration_ttl_ns=ttl_ns).expires_ns == NOW_NS + ttl_ns
+    assert AclEndpoints().token(expiration_ttl_ns=ttl_ns).expires_ns == NOW_NS + ttl_ns
 
 
 def test_clients_recognise_a_secondary_that_has_no_tokens_yet() -> None:
-    secondary, unknown = Asked("dc2"), r.ACLTokenGetRequest(token_id="s", token_id_type=t.ID_SECRET)
+    secondary, unknown = (
+        AclEndpoints("dc2"),
+        r.ACLTokenGetRequest(token_id="s", token_id_type=t.ID_SECRET),
+    )
     assert secondary("TokenRead", unknown).index == INDEX_WITHOUT_TOKENS
     secondary.token(local=True)
     assert secondary("TokenRead", unknown).index > INDEX_WITHOUT_TOKENS
 
 
-def test_secrets_are_hidden_from_who_may_only_read() -> None:
-    asked = Asked()
-    token = asked.token(description="d")
+def test_secrets_are_hidden_from_tokens_that_may_only_read() -> None:
+    endpoints = AclEndpoints()
+    token = endpoints.token(description="d")
     get = r.ACLTokenGetRequest(token_id=token.accessor_id, token_id_type=t.ID_ACCESSOR)
-    answer = asked("TokenRead", get, READER)
-    assert (answer.token.secret_id, answer.redacted) == (t.REDACTED, True)
+    response = endpoints("TokenRead", get, READER)
+    assert (response.token.secret_id, response.redacted) == (t.REDACTED, True)
     batch = r.ACLTokenBatchGetRequest(accessor_ids=[token.accessor_id])
-    assert asked("TokenBatchRead", batch, READER).redacted
-    answer = asked("TokenBatchRead", batch, NOBODY)
-    assert (answer.tokens, answer.removed) == ([], True)
+    assert endpoints("TokenBatchRead", batch, READER).redacted
+    response = endpoints("TokenBatchRead", batch, NOBODY)
+    assert (response.tokens, response.removed) == ([], True)
     with pytest.raises(ProconsulError, match="Permission denied"):
-        asked("TokenRead", get, NOBODY)
+        endpoints("TokenRead", get, NOBODY)
     by_secret = r.ACLTokenGetRequest(token_id=token.secret_id, token_id_type=t.ID_SECRET)
-    assert asked("TokenRead", by_secret, NOBODY).token == token
+    assert endpoints("TokenRead", by_secret, NOBODY).token == token
 
 
 @pytest.mark.parametrize(
@@ -150,23 +155,23 @@ def test_secrets_are_hidden_from_who_may_only_read() -> None:
 )
 def test_reading_permissions_do_not_write(method: str, request_: Any) -> None:
     with pytest.raises(ProconsulError, match="Permission denied"):
-        Asked()(method, request_, READER)
+        AclEndpoints()(method, request_, READER)
 
 
-def test_where_requests_go() -> None:
-    asked = Asked("dc2")
+def test_requests_go_to_the_datacenter_that_owns_their_data() -> None:
+    endpoints = AclEndpoints("dc2")
     local = r.ACLTokenSetRequest(acl_token=t.ACLToken(local=True), datacenter="dc2")
     moved = r.ACLTokenSetRequest(datacenter="dc1")
-    assert asked.prepared("TokenSet", local) is local
-    assert asked.prepared("TokenSet", r.ACLTokenSetRequest(datacenter="dc2")) == moved
+    assert endpoints.prepared("TokenSet", local) is local
+    assert endpoints.prepared("TokenSet", r.ACLTokenSetRequest(datacenter="dc2")) == moved
     listing = r.ACLTokenListRequest(datacenter="dc2", include_local=True, include_global=True)
-    assert asked.prepared("TokenList", listing) is listing
+    assert endpoints.prepared("TokenList", listing) is listing
     for method, request in (
         ("PolicySet", r.ACLPolicySetRequest(datacenter="dc2")),
         ("RoleDelete", r.ACLRoleDeleteRequest(datacenter="dc2")),
     ):
-        assert asked.prepared(method, request).datacenter == "dc1"
-    without = Asked("dc2", enable_token_replication=False)
+        assert endpoints.prepared(method, request).datacenter == "dc1"
+    without = AclEndpoints("dc2", enable_token_replication=False)
     assert without.prepared("TokenList", listing) == r.ACLTokenListRequest(
         datacenter="dc1", include_global=True
     )
@@ -175,64 +180,67 @@ def test_where_requests_go() -> None:
         without.prepared("TokenSet", local)
     with pytest.raises(ProconsulError, match="Token replication is required for auth methods"):
         without.prepared("AuthMethodList", r.ACLAuthMethodListRequest())
-    off = Asked(enabled=False)
+    off = AclEndpoints(enabled=False)
     with pytest.raises(ProconsulError, match="ACL support disabled"):
         off.prepared("PolicyList", r.ACLPolicyListRequest())
 
 
 def test_global_tokens_of_a_secondary_are_the_primarys_business() -> None:
-    primary = Asked()
+    primary = AclEndpoints()
     token = primary.token()
-    asked = Asked("dc2")
-    asked.server.fsm.restore(primary.server.fsm.snapshot())
+    endpoints = AclEndpoints("dc2")
+    endpoints.server.fsm.restore(primary.server.fsm.snapshot())
     request = r.ACLTokenSetRequest(acl_token=t.ACLToken(accessor_id=token.accessor_id))
-    assert asked("TokenClone", request) == "remote"
-    assert asked("TokenDelete", r.ACLTokenDeleteRequest(token_id=token.accessor_id)) == "remote"
-    assert asked.elsewhere == [(methods.ACL_TOKEN_CLONE, "dc1"), (methods.ACL_TOKEN_DELETE, "dc1")]
+    assert endpoints("TokenClone", request) == "remote"
+    assert endpoints("TokenDelete", r.ACLTokenDeleteRequest(token_id=token.accessor_id)) == "remote"
+    assert endpoints.elsewhere == [
+        (methods.ACL_TOKEN_CLONE, "dc1"),
+        (methods.ACL_TOKEN_DELETE, "dc1"),
+    ]
 
 
-def _with_management_policy(data_dir: Path) -> Asked:
+def _with_management_policy(data_dir: Path) -> AclEndpoints:
     """A server on which the leader has made what the first token refers to."""
-    asked = Asked("dc1", data_dir)
-    asked.server.index = 20
+    endpoints = AclEndpoints("dc1", data_dir)
+    endpoints.server.index = 20
     builtin = t.ACLPolicy(id=t.POLICY_MANAGEMENT_ID, name="global-management")
     command = r.ACLPolicyBatchSetRequest([builtin])
-    run_blocking(asked.server.apply(MessageType.ACL_POLICY_SET, command))
-    return asked
+    run_blocking(endpoints.server.apply(MessageType.ACL_POLICY_SET, command))
+    return endpoints
 
 
 def test_one_bootstrap_and_one_more_by_the_file(tmp_path: Path) -> None:
-    asked = _with_management_policy(tmp_path)
-    token = asked("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
+    endpoints = _with_management_policy(tmp_path)
+    token = endpoints("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
     assert (token.type, token.policies[0].id) == (t.TYPE_MANAGEMENT, t.POLICY_MANAGEMENT_ID)
     with pytest.raises(ProconsulError, match=r"no longer allowed \(reset index: 22\)"):
-        asked("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
+        endpoints("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
     (tmp_path / RESET_FILE).write_text("7\n")
     with pytest.raises(ProconsulError, match=r"\(specified 7, reset index: 22\)"):
-        asked("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
+        endpoints("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
     (tmp_path / RESET_FILE).write_text("22\n")
-    again = asked("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
+    again = endpoints("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
     assert again.secret_id != token.secret_id
     assert not (tmp_path / RESET_FILE).exists()
 
 
 def test_the_first_token_may_have_a_chosen_secret(tmp_path: Path) -> None:
-    asked = _with_management_policy(tmp_path)
+    endpoints = _with_management_policy(tmp_path)
     with pytest.raises(ProconsulError, match="BootstrapSecret is not a valid UUID"):
-        asked("BootstrapTokens", r.ACLBootstrapRequest(bootstrap_secret="mine"), NOBODY)
+        endpoints("BootstrapTokens", r.ACLBootstrapRequest(bootstrap_secret="mine"), NOBODY)
     secret = "22eaeed1-bdbd-4651-724e-42ae6c43e387"  # a secret of tests
-    token = asked("BootstrapTokens", r.ACLBootstrapRequest(bootstrap_secret=secret), NOBODY)
+    token = endpoints("BootstrapTokens", r.ACLBootstrapRequest(bootstrap_secret=secret), NOBODY)
     assert token.secret_id == secret
 
 
-def test_agents_are_told_only_what_belongs_to_the_token() -> None:
-    asked = Asked()
-    first, second = asked.policy("a"), asked.policy("b")
-    token = asked.token(policies=[t.ACLLink(first.id)])
+def test_agents_receive_only_what_belongs_to_the_token() -> None:
+    endpoints = AclEndpoints()
+    first, second = endpoints.policy("a"), endpoints.policy("b")
+    token = endpoints.token(policies=[t.ACLLink(first.id)])
 
     def resolve(*ids: str) -> Any:
         request = r.ACLPolicyBatchGetRequest(policy_ids=list(ids), token=token.secret_id)
-        return asked("PolicyResolve", request, NOBODY).policies
+        return endpoints("PolicyResolve", request, NOBODY).policies
 
     assert resolve(first.id) == [first]
     with pytest.raises(ProconsulError, match="Permission denied"):
@@ -241,52 +249,52 @@ def test_agents_are_told_only_what_belongs_to_the_token() -> None:
 
 def test_a_policy_of_a_role_that_is_not_valid_here_is_left_out() -> None:
     """Consul refuses the whole of what was asked."""
-    asked = Asked()
-    valid = asked.policy("a")
-    elsewhere = asked.policy("b", datacenters=["dc2"])
+    endpoints = AclEndpoints()
+    valid = endpoints.policy("a")
+    elsewhere = endpoints.policy("b", datacenters=["dc2"])
     role = t.ACLRole(name="r", policies=[t.ACLLink(elsewhere.id)])
-    role = asked("RoleSet", r.ACLRoleSetRequest(role=role))
-    token = asked.token(policies=[t.ACLLink(valid.id)], roles=[t.ACLLink(role.id)])
+    role = endpoints("RoleSet", r.ACLRoleSetRequest(role=role))
+    token = endpoints.token(policies=[t.ACLLink(valid.id)], roles=[t.ACLLink(role.id)])
     request = r.ACLPolicyBatchGetRequest(policy_ids=[valid.id, elsewhere.id], token=token.secret_id)
-    assert asked("PolicyResolve", request, NOBODY).policies == [valid]
+    assert endpoints("PolicyResolve", request, NOBODY).policies == [valid]
 
 
 def test_old_clients_are_sent_rules_once() -> None:
-    asked = Asked()
+    endpoints = AclEndpoints()
     management = ACL(type=t.TYPE_MANAGEMENT)
-    secret = asked("Apply", r.ACLRequest(op="set", acl=management))
-    answer = asked("GetPolicy", r.ACLPolicyResolveLegacyRequest(acl=secret), NOBODY)
-    assert (answer.parent, answer.policy["ACL"]) == ("manage", "write")
-    assert answer.e_tag == f"manage:{answer.policy['ID']}"
-    request = r.ACLPolicyResolveLegacyRequest(acl=secret, e_tag=answer.e_tag)
-    assert asked("GetPolicy", request, NOBODY).policy is None
+    secret = endpoints("Apply", r.ACLRequest(op="set", acl=management))
+    response = endpoints("GetPolicy", r.ACLPolicyResolveLegacyRequest(acl=secret), NOBODY)
+    assert (response.parent, response.policy["ACL"]) == ("manage", "write")
+    assert response.e_tag == f"manage:{response.policy['ID']}"
+    request = r.ACLPolicyResolveLegacyRequest(acl=secret, e_tag=response.e_tag)
+    assert endpoints("GetPolicy", request, NOBODY).policy is None
 
 
 def test_empty_lists_of_auth_methods_and_rules_are_those_of_consul() -> None:
-    assert Asked()("AuthMethodList", r.ACLAuthMethodListRequest()).auth_methods is None
-    assert Asked()("BindingRuleList", r.ACLBindingRuleListRequest()).binding_rules == []
+    assert AclEndpoints()("AuthMethodList", r.ACLAuthMethodListRequest()).auth_methods is None
+    assert AclEndpoints()("BindingRuleList", r.ACLBindingRuleListRequest()).binding_rules == []
 
 
 def test_legacy_tokens() -> None:
-    asked = Asked()
-    secret = asked("Apply", r.ACLRequest(op="set", acl=ACL(type=t.TYPE_CLIENT, name="n")))
-    found = asked("Get", r.ACLSpecificRequest(acl=secret), NOBODY).acls
+    endpoints = AclEndpoints()
+    secret = endpoints("Apply", r.ACLRequest(op="set", acl=ACL(type=t.TYPE_CLIENT, name="n")))
+    found = endpoints("Get", r.ACLSpecificRequest(acl=secret), NOBODY).acls
     assert [(acl.id, acl.name, acl.type) for acl in found] == [(secret, "n", t.TYPE_CLIENT)]
-    assert asked("List", DCSpecificRequest()).acls == found
-    token = asked.token(description="new")
+    assert endpoints("List", DCSpecificRequest()).acls == found
+    token = endpoints.token(description="new")
     with pytest.raises(ProconsulError, match="Cannot use legacy endpoint to modify a non-legacy"):
-        asked("Apply", r.ACLRequest(op="set", acl=ACL(id=token.secret_id, type=t.TYPE_CLIENT)))
-    assert asked("Apply", r.ACLRequest(op="delete", acl=ACL(id=secret))) == ""
-    assert asked("Get", r.ACLSpecificRequest(acl=secret), NOBODY).acls is None
-    assert asked("Bootstrap", DCSpecificRequest(), NOBODY).type == t.TYPE_MANAGEMENT
+        endpoints("Apply", r.ACLRequest(op="set", acl=ACL(id=token.secret_id, type=t.TYPE_CLIENT)))
+    assert endpoints("Apply", r.ACLRequest(op="delete", acl=ACL(id=secret))) == ""
+    assert endpoints("Get", r.ACLSpecificRequest(acl=secret), NOBODY).acls is None
+    assert endpoints("Bootstrap", DCSpecificRequest(), NOBODY).type == t.TYPE_MANAGEMENT
     with pytest.raises(ProconsulError, match="ACL bootstrap no longer allowed"):
-        asked("Bootstrap", DCSpecificRequest(), NOBODY)
+        endpoints("Bootstrap", DCSpecificRequest(), NOBODY)
 
 
 def test_invalid_tokens_are_refused_and_change_nothing() -> None:
-    asked = Asked()
-    token = asked.token()
-    update, before = {"accessor_id": token.accessor_id}, asked.server.store.version
+    endpoints = AclEndpoints()
+    token = endpoints.token()
+    update, before = {"accessor_id": token.accessor_id}, endpoints.server.store.version
     for fields, message in (
         ({**update, "secret_id": token.accessor_id}, "Changing a tokens SecretID"),
         ({**update, "secret_id": "manage"}, "Cannot modify root ACL"),
@@ -306,8 +314,8 @@ def test_invalid_tokens_are_refused_and_change_nothing() -> None:
         ({"node_identities": [t.ACLNodeIdentity("a", "")]}, "missing the datacenter"),
     ):
         with pytest.raises(ProconsulError, match=message):
-            asked.token(**fields)
-    assert asked.server.store.version == before
+            endpoints.token(**fields)
+    assert endpoints.server.store.version == before
 
 
 def test_invalid_legacy_requests_are_refused() -> None:
@@ -320,4 +328,4 @@ def test_invalid_legacy_requests_are_refused() -> None:
         ("set", ACL(type="client", rules="{{"), "rule compilation failed"),
     ):
         with pytest.raises(ProconsulError, match=message):
-            Asked()("Apply", r.ACLRequest(op=op, acl=row))
+            AclEndpoints()("Apply", r.ACLRequest(op=op, acl=row))

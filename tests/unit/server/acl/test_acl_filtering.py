@@ -14,7 +14,7 @@ from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
 from proconsul.settings.acl import AclSettings
 from tests.support.configs import changed
-from tests.support.endpoint_support import ServerInMemory, may, registration
+from tests.support.endpoint_support import ServerInMemory, authorizer_for, registration
 
 NODE = 'node "ok-node" { policy = "write" }'
 WEB = 'service "web" { policy = "write" }'
@@ -51,7 +51,7 @@ def server() -> ServerInMemory:
 def test_registrations_that_are_allowed(
     server: ServerInMemory, permissions: str, fields: dict[str, Any]
 ) -> None:
-    server.call(methods.CATALOG_REGISTER, registration(**fields), may(permissions))
+    server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(permissions))
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_registrations_that_are_refused(
     server: ServerInMemory, permissions: str, fields: dict[str, Any]
 ) -> None:
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, registration(**fields), may(permissions))
+        server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(permissions))
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_checks_that_belong_nowhere_are_refused_with_acls_alone(
     server: ServerInMemory, fields: dict[str, Any], reason: str
 ) -> None:
     with pytest.raises(RequestError) as caught:
-        server.call(methods.CATALOG_REGISTER, registration(**fields), may(NODE))
+        server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(NODE))
     assert str(caught.value) == reason
 
 
@@ -105,28 +105,28 @@ def test_deregistrations(
 ) -> None:
     request = c.DeregisterRequest(node="ok-node", **fields)
     if allowed:
-        server.call(methods.CATALOG_DEREGISTER, request, may(permissions))
+        server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
         return
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_DEREGISTER, request, may(permissions))
+        server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
 
 
 @pytest.mark.parametrize("fields", [{"service_id": "none"}, {"check_id": "none"}])
-def test_what_is_not_there_cannot_be_authorized(
-    server: ServerInMemory, fields: dict[str, str]
-) -> None:
+def test_a_missing_row_cannot_be_authorized(server: ServerInMemory, fields: dict[str, str]) -> None:
     with pytest.raises(RequestError, match=r"Unknown (service|check) 'none'"):
         server.call(
-            methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="ok-node", **fields), may(WEB)
+            methods.CATALOG_DEREGISTER,
+            c.DeregisterRequest(node="ok-node", **fields),
+            authorizer_for(WEB),
         )
 
 
 def test_a_dump_shows_of_a_node_what_may_be_read(server: ServerInMemory) -> None:
-    permissions = may('node_prefix "" { policy = "read" }')
+    permissions = authorizer_for('node_prefix "" { policy = "read" }')
     found = server.call(methods.INTERNAL_NODE_DUMP, o.DCSpecificRequest(), permissions).dump
-    assert [(row.node, row.services, [one.check_id for one in row.checks]) for row in found] == [
-        ("ok-node", [], ["disk"])
-    ]
+    assert [
+        (row.node, row.services, [check.check_id for check in row.checks]) for row in found
+    ] == [("ok-node", [], ["disk"])]
 
 
 def test_services_of_a_node_are_shown_by_their_names_and_not_by_their_ids(
@@ -134,9 +134,13 @@ def test_services_of_a_node_are_shown_by_their_names_and_not_by_their_ids(
 ) -> None:
     request = o.NodeSpecificRequest(node="ok-node")
     reads = 'node_prefix "" { policy = "read" } service "%s" { policy = "read" }'
-    shown = server.call(methods.CATALOG_NODE_SERVICES, request, may(reads % "web1")).node_services
+    shown = server.call(
+        methods.CATALOG_NODE_SERVICES, request, authorizer_for(reads % "web1")
+    ).node_services
     assert shown.services == {}
-    shown = server.call(methods.CATALOG_NODE_SERVICES, request, may(reads % "web")).node_services
+    shown = server.call(
+        methods.CATALOG_NODE_SERVICES, request, authorizer_for(reads % "web")
+    ).node_services
     assert list(shown.services) == ["web1"]
 
 
@@ -145,14 +149,14 @@ def test_keys_are_cut_at_a_separator_after_those_that_may_not_be_read_are_gone()
     for key in ("a/secret/1", "a/open/1", "b"):
         entry = kv.DirEntry(key=key)
         server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
-    permissions = may('key_prefix "a/open/" { policy = "read" }')
+    permissions = authorizer_for('key_prefix "a/open/" { policy = "read" }')
     request = kv.KeyListRequest(prefix="a/", separator="/")
     assert server.call(methods.KVS_LIST_KEYS, request, permissions).keys == ["a/open/"]
 
 
-def test_keys_are_listed_for_who_may_list_them_if_that_is_asked_for() -> None:
+def test_keys_are_listed_for_tokens_that_may_list_them_if_that_is_requested() -> None:
     server = ServerInMemory()
-    reads, lists = (may(f'key_prefix "" {{ policy = "{p}" }}') for p in ("read", "list"))
+    reads, lists = (authorizer_for(f'key_prefix "" {{ policy = "{p}" }}') for p in ("read", "list"))
     server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), reads)
     server.config = changed(server.config, acl=AclSettings(enable_key_list_policy=True))
     server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), lists)

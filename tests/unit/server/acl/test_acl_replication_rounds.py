@@ -155,7 +155,7 @@ async def test_hidden_secrets_are_never_committed() -> None:
     assert replication.status().raw_last_error != ZERO_TIME
 
 
-async def test_a_missing_token_is_reported_and_nothing_is_asked() -> None:
+async def test_a_missing_token_is_reported_and_nothing_is_requested() -> None:
     secondary = Secondary()
     secondary.replication_token = ""
     replication = await _rounds(secondary, lambda all_: all_.loops["role"].status.failures)

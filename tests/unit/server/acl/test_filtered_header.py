@@ -22,7 +22,7 @@ client = pytest.fixture(running_client, name="client")
 async def is_filtered(http: Any, path: str, token: str = "app") -> bool:
     """Reads twice, so that the response cache has its chance."""
     for _ in range(2):
-        response = http.lookup(path, token) or await http.ask(path, token)
+        response = http.lookup(path, token) or await http.send_request(path, token)
     return b"X-Consul-Results-Filtered-By-Acls: true" in response.head
 
 

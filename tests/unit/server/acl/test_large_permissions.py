@@ -23,7 +23,7 @@ from proconsul.settings.acl import AclSettings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from tests.support.call_counts import Calls
-from tests.support.endpoint_support import may
+from tests.support.endpoint_support import authorizer_for
 
 LINKS = [t.ACLLink(str(uuid.UUID(int=1000 + number))) for number in range(1000)]
 
@@ -89,7 +89,7 @@ async def test_a_large_token_is_resolved(
     assert not permissions.key_read("other")
 
 
-async def test_permissions_that_changed_during_a_resolution_are_not_remembered() -> None:
+async def test_permissions_that_changed_during_a_resolution_are_not_cached() -> None:
     world = World()
     world.token(policies=world.policies(200, 1))
     assert world.resolver.known("s") is None
@@ -102,8 +102,10 @@ async def test_permissions_that_changed_during_a_resolution_are_not_remembered()
 
 
 def test_queries_about_all_names_do_not_walk_the_rules() -> None:
-    permissions = may("".join(f'service "{n}" {{ policy = "read" }}\n' for n in range(500)))
-    keys = may("".join(f'key "{n}" {{ policy = "read" }}\n' for n in range(500)))
+    permissions = authorizer_for(
+        "".join(f'service "{n}" {{ policy = "read" }}\n' for n in range(500))
+    )
+    keys = authorizer_for("".join(f'key "{n}" {{ policy = "read" }}\n' for n in range(500)))
     calls = Calls()
     sys.setprofile(calls.note)
     try:
@@ -124,7 +126,7 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
     names = ["".join(chars) for size in range(4) for chars in itertools.product("ab", repeat=size)]
     rules = rng.sample([Scope(name, kind) for name in names for kind in (True, False)], 14)
     readable = sorted(rules[:9], key=lambda scope: (scope.name, not scope.is_prefix))
-    permissions = may(
+    permissions = authorizer_for(
         "".join(
             f'key{"_prefix" * rule.is_prefix} "{rule.name}"'
             f' {{ policy = "{"read" if rule in readable else "deny"}" }}\n'

@@ -20,10 +20,10 @@ from proconsul.state.table import TOKENS
 from proconsul.util.steps import Steps, run_to_completion
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
 from tests.support.blocking import run_blocking
-from tests.support.endpoint_support import may
+from tests.support.endpoint_support import authorizer_for
 
 IDS = [f"5a000000-0000-0000-0000-{number:012}" for number in range(2000)]
-NOBODY = Call(may(""), None)
+NOBODY = Call(authorizer_for(""), None)
 
 
 def steps_of(steps: Steps[Any]) -> int:
@@ -37,7 +37,7 @@ def _write(acl: AclInMemory, tokens: list[t.ACLToken]) -> None:
 @pytest.fixture(scope="module")
 def acl() -> AclInMemory:
     acl, token = AclInMemory(), t.ACLToken(raw_expiration_time=raw_time(NOW_NS + 1))
-    _write(acl, [replace(token, accessor_id=one, secret_id=f"s{one}") for one in IDS])
+    _write(acl, [replace(token, accessor_id=row_id, secret_id=f"s{row_id}") for row_id in IDS])
     return acl
 
 
@@ -46,7 +46,7 @@ def test_lists_batches_and_the_comparison_with_the_primary_take_steps(acl: AclIn
     for steps in (
         rows.all(TOKENS),
         rows.by_ids(TOKENS, IDS),
-        difference([], [(one, NIL) for one in IDS]),
+        difference([], [(row_id, NIL) for row_id in IDS]),
     ):
         assert steps_of(steps) > 30
 
@@ -62,11 +62,11 @@ def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
 async def test_a_caller_without_permissions_does_not_learn_whether_an_accessor_exists(
     acl: AclInMemory,
 ) -> None:
-    async def answer(accessor: str) -> r.ACLTokenBatchResponse:
+    async def respond(accessor: str) -> r.ACLTokenBatchResponse:
         request = r.ACLTokenBatchGetRequest(accessor_ids=[accessor])
         return await Tokens(acl.system).batch_read(request, NOBODY)
 
-    assert await answer(IDS[0]) == await answer(IDS[0].replace("5a", "5b"))
+    assert await respond(IDS[0]) == await respond(IDS[0].replace("5a", "5b"))
 
 
 async def test_the_rules_of_a_legacy_token_are_parsed_once() -> None:

@@ -64,7 +64,7 @@ class World:
         self.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
 
 
-def test_what_is_here_is_known_immediately_and_follows_every_change() -> None:
+def test_a_local_token_is_resolved_immediately_and_follows_every_change() -> None:
     world = World()
     world.policy('key_prefix "" { policy = "read" }')
     world.token("s", policies=[ACLLink(P1)])
@@ -81,7 +81,7 @@ def test_what_is_here_is_known_immediately_and_follows_every_change() -> None:
         world.resolver.known("s")
 
 
-def test_a_token_ends_when_its_time_is_over() -> None:
+def test_a_token_expires_when_its_time_is_over() -> None:
     world = World()
     world.token("s", raw_expiration_time=raw_bytes(encode_time(NOW_NS + 5_000_000_000)))
     assert world.resolver.known("s") is not None
@@ -90,15 +90,15 @@ def test_a_token_ends_when_its_time_is_over() -> None:
         world.resolver.known("s")
 
 
-def test_who_has_no_token_is_anonymous() -> None:
+def test_a_request_without_a_token_is_anonymous() -> None:
     world = World()
     with pytest.raises(errors.AclNotFoundError):
         world.resolver.known("")
     world.policy('service_prefix "" { policy = "read" }')
     world.token("anonymous", policies=[ACLLink(P1)])
-    may = world.resolver.known("")
-    assert may is not None
-    assert may.service_read("web")
+    authorizer = world.resolver.known("")
+    assert authorizer is not None
+    assert authorizer.service_read("web")
 
 
 def test_tokens_of_before_consul_1_4_carry_their_rules() -> None:
@@ -113,7 +113,7 @@ def test_tokens_of_before_consul_1_4_carry_their_rules() -> None:
     assert not client.key_read("b")
 
 
-async def test_a_secondary_that_replicates_no_tokens_has_to_ask() -> None:
+async def test_a_secondary_that_replicates_no_tokens_queries_the_primary() -> None:
     world = World(is_primary=False)
     world.token("s")
     assert world.resolver.known("s") is None

@@ -72,8 +72,8 @@ def test_names_that_callers_make_up_are_not_kept(method: Method) -> None:
     for name in ("web", "WEB", "x" * 60_000, "none"):
         server.call(method, o.ServiceSpecificRequest(service_name=name))
     metric = f"consul.{method.name.partition('.')[0].lower()}.service.query"
-    counters = {(*one["Labels"].values(), one["Count"]) for one in server.metrics.summary()["Counters"]
-                if one["Name"] == metric}  # fmt: skip
+    counters = {(*item["Labels"].values(), item["Count"]) for item in server.metrics.summary()["Counters"]
+                if item["Name"] == metric}  # fmt: skip
     assert counters == {("web", 2), (2,)}
 
 
@@ -146,46 +146,56 @@ def test_deregistrations() -> None:
     assert server.store.catalog.node("ok-node").value is None
 
 
-def test_answers_show_only_what_may_be_read() -> None:
-    server, may = filled(), only_ok()
+def test_responses_show_only_what_may_be_read() -> None:
+    server, authorizer = filled(), only_ok()
     dc, web = o.DCSpecificRequest(), o.ServiceSpecificRequest(service_name="ok-web")
     db, node = o.ServiceSpecificRequest(service_name="db"), o.NodeSpecificRequest(node="ok-node")
     other = o.NodeSpecificRequest(node="other")
 
-    def ask(method: Method, request: Any) -> Any:
-        return server.call(method, request, may)
+    def send_request(method: Method, request: Any) -> Any:
+        return server.call(method, request, authorizer)
 
-    assert [n.node for n in ask(methods.CATALOG_LIST_NODES, dc).nodes] == ["ok-node"]
-    assert set(ask(methods.CATALOG_LIST_SERVICES, dc).services) == {"ok-web"}
-    assert [s.name for s in ask(methods.CATALOG_SERVICE_LIST, dc).services] == ["ok-web"]
-    assert [r.node for r in ask(methods.CATALOG_SERVICE_NODES, web).service_nodes] == ["ok-node"]
-    assert not ask(methods.CATALOG_SERVICE_NODES, db).service_nodes
-    assert set(ask(methods.CATALOG_NODE_SERVICES, node).node_services.services) == {"ok-web"}
-    assert ask(methods.CATALOG_NODE_SERVICES, other).node_services is None
-    listed = ask(methods.CATALOG_NODE_SERVICE_LIST, node).node_services
-    assert [s.service for s in listed.services] == ["ok-web"]
-    assert ask(methods.CATALOG_NODE_SERVICE_LIST, other).node_services.node is None
-    state = o.ChecksInStateRequest(state="any")
-    assert [k.service_name for k in ask(methods.HEALTH_CHECKS_IN_STATE, state).health_checks] == [
-        "ok-web"
+    assert [n.node for n in send_request(methods.CATALOG_LIST_NODES, dc).nodes] == ["ok-node"]
+    assert set(send_request(methods.CATALOG_LIST_SERVICES, dc).services) == {"ok-web"}
+    assert [s.name for s in send_request(methods.CATALOG_SERVICE_LIST, dc).services] == ["ok-web"]
+    assert [r.node for r in send_request(methods.CATALOG_SERVICE_NODES, web).service_nodes] == [
+        "ok-node"
     ]
-    assert [k.node for k in ask(methods.HEALTH_SERVICE_CHECKS, web).health_checks] == ["ok-node"]
-    assert [r.node.node for r in ask(methods.HEALTH_SERVICE_NODES, web).nodes] == ["ok-node"]
+    assert not send_request(methods.CATALOG_SERVICE_NODES, db).service_nodes
+    assert set(send_request(methods.CATALOG_NODE_SERVICES, node).node_services.services) == {
+        "ok-web"
+    }
+    assert send_request(methods.CATALOG_NODE_SERVICES, other).node_services is None
+    listed = send_request(methods.CATALOG_NODE_SERVICE_LIST, node).node_services
+    assert [s.service for s in listed.services] == ["ok-web"]
+    assert send_request(methods.CATALOG_NODE_SERVICE_LIST, other).node_services.node is None
+    state = o.ChecksInStateRequest(state="any")
+    assert [
+        k.service_name for k in send_request(methods.HEALTH_CHECKS_IN_STATE, state).health_checks
+    ] == ["ok-web"]
+    assert [k.node for k in send_request(methods.HEALTH_SERVICE_CHECKS, web).health_checks] == [
+        "ok-node"
+    ]
+    assert [r.node.node for r in send_request(methods.HEALTH_SERVICE_NODES, web).nodes] == [
+        "ok-node"
+    ]
     connect = o.ServiceSpecificRequest(service_name="db", connect=True)
-    assert not ask(methods.HEALTH_SERVICE_NODES, connect).nodes
-    assert [d.node for d in ask(methods.INTERNAL_NODE_DUMP, dc).dump] == ["ok-node"]
-    assert not ask(methods.INTERNAL_NODE_INFO, other).dump
+    assert not send_request(methods.HEALTH_SERVICE_NODES, connect).nodes
+    assert [d.node for d in send_request(methods.INTERNAL_NODE_DUMP, dc).dump] == ["ok-node"]
+    assert not send_request(methods.INTERNAL_NODE_INFO, other).dump
     dump = o.ServiceDumpRequest()
-    assert {r.service.service for r in ask(methods.INTERNAL_SERVICE_DUMP, dump).nodes} == {"ok-web"}
+    assert {r.service.service for r in send_request(methods.INTERNAL_SERVICE_DUMP, dump).nodes} == {
+        "ok-web"
+    }
     for method in (methods.FEDERATION_STATE_LIST, methods.OPERATOR_RAFT_GET_CONFIGURATION):
         with pytest.raises(PermissionDeniedError):
-            ask(method, dc)
+            send_request(method, dc)
     with pytest.raises(PermissionDeniedError):
-        ask(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
+        send_request(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
     with pytest.raises(PermissionDeniedError):
-        ask(methods.FEDERATION_STATE_GET, f.FederationStateQuery(datacenter="dc1"))
+        send_request(methods.FEDERATION_STATE_GET, f.FederationStateQuery(datacenter="dc1"))
     with pytest.raises(PermissionDeniedError):
-        ask(methods.COORDINATE_NODE, other)
+        send_request(methods.COORDINATE_NODE, other)
 
 
 def test_services_are_chosen_by_their_instances() -> None:
@@ -195,9 +205,9 @@ def test_services_are_chosen_by_their_instances() -> None:
         server.call(methods.CATALOG_REGISTER, registration(node=node, service=service))
     server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="ok-db")))
 
-    def chosen(expression: str, may: Authorizer | None = None) -> Any:
+    def chosen(expression: str, authorizer: Authorizer | None = None) -> Any:
         request = o.DCSpecificRequest(filter=expression)
-        return server.call(methods.CATALOG_LIST_SERVICES, request, may).services
+        return server.call(methods.CATALOG_LIST_SERVICES, request, authorizer).services
 
     assert chosen("ServiceName == `ok-web`") == {"ok-web": ["v1", "v2", "v3"]}
     assert chosen("`v2` in ServiceTags") == {"ok-web": ["v2"]}

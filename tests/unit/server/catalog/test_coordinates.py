@@ -17,7 +17,7 @@ from proconsul.server.reads import RequestError
 from tests.support.endpoint_support import ServerInMemory, only_ok, registration
 
 
-async def test_coordinates_are_gathered_and_written_in_batches(
+async def test_coordinates_are_collected_and_written_in_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(coordinates, "COORDINATE_BATCH", 2)

@@ -58,14 +58,14 @@ def server() -> ServerInMemory:
 
 
 @pytest.mark.parametrize("method", READS)
-async def test_who_may_read_nothing_is_answered_without_any_row_being_looked_at(
+async def test_no_row_is_scanned_for_a_token_that_may_read_nothing(
     server: ServerInMemory, method: Method, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ReadSnapshots, "take", lambda _views: {})
     monkeypatch.delattr("proconsul.state.catalog.queries.in_order")
     monkeypatch.delattr("proconsul.state.catalog.queries.node_info")
-    answer = await server.table[method].handler(READS[method], Call(NOBODY, None))
-    assert answer.index >= 7
+    response = await server.table[method].handler(READS[method], Call(NOBODY, None))
+    assert response.index >= 7
 
 
 async def test_a_transaction_does_not_read_the_whole_store_many_times(
@@ -76,10 +76,10 @@ async def test_a_transaction_does_not_read_the_whole_store_many_times(
     async def read(trees: int) -> TxnReadResponse:
         ops = [TxnOp(kv=TxnKVOp(kv.KV_GET_TREE, DirEntry.of("k")))] * trees
         endpoint = server.table[methods.TXN_READ]
-        answer: TxnReadResponse = await endpoint.handler(
+        response: TxnReadResponse = await endpoint.handler(
             TxnReadRequest(ops=ops), Call(EVERYBODY, None)
         )
-        return answer
+        return response
 
     assert len((await read(1)).results or ()) == KEYS
     assert len((await read(5)).results or ()) == 5 * KEYS

@@ -13,7 +13,7 @@ from tests.support.http_in_memory import HttpInMemory
 NODE = {"Node": "n", "Address": "10.0.0.1"}
 
 
-async def test_servers_leave_out_the_unhealthy_instances_if_a_client_asks_for_that() -> None:
+async def test_servers_leave_out_the_unhealthy_instances_if_a_client_requests_that() -> None:
     """Clients of Consul 1.19 and later do not filter for DNS and `?passing` themselves."""
     http, statuses = HttpInMemory(), ["critical", "warning", "passing"]
     for status in statuses:
@@ -43,7 +43,7 @@ async def test_a_transaction_keeps_tagged_addresses_and_the_type_of_a_check() ->
         {"Check": {"Verb": "set", "Check": {"Node": "n", "CheckID": "c", "Type": "http"}}},
     ]
     await http.write("/v1/txn", operations)
-    (row,) = json.loads((await http.ask("/v1/health/service/web")).body)
+    (row,) = json.loads((await http.send_request("/v1/health/service/web")).body)
     assert (row["Service"]["TaggedAddresses"], row["Checks"][0]["Type"]) == (tagged, "http")
 
 
@@ -53,5 +53,5 @@ async def test_a_transaction_registers_a_proxy() -> None:
     service = {"Service": "sidecar", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
     await http.write("/v1/catalog/register", NODE)
     await http.write("/v1/txn", [{"Service": {"Verb": "set", "Node": "n", "Service": service}}])
-    (row,) = json.loads((await http.ask("/v1/health/connect/web")).body)
+    (row,) = json.loads((await http.send_request("/v1/health/connect/web")).body)
     assert row["Service"]["ID"] == "sidecar"

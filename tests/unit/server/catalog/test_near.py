@@ -32,7 +32,7 @@ def placed(*rows: co.NodeCoordinate) -> ServerInMemory:
 
 
 def order(server: ServerInMemory, source: o.QuerySource) -> list[list[str]]:
-    """The nodes in the order of each kind of answer."""
+    """The nodes in the order of each kind of response."""
     about = o.ServiceSpecificRequest(service_name="web", source=source)
     state = o.ChecksInStateRequest(state="passing", source=source)
     every = o.DCSpecificRequest(source=source)

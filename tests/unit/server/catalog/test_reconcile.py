@@ -65,7 +65,7 @@ async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> N
     assert reconcile.original_of(copy, named.get, state.store) is None
 
 
-async def test_what_an_agent_says_of_its_node_meanwhile_is_kept() -> None:
+async def test_an_agents_concurrent_update_of_its_node_is_kept() -> None:
     """It may register itself after the leader has looked, and before the leader's write is applied."""
     state, member = _State(), _server("s1")
     by_the_leader = reconcile.alive(member, state.store, "dc1")
@@ -82,7 +82,7 @@ async def test_what_an_agent_says_of_its_node_meanwhile_is_kept() -> None:
     assert reconcile.alive(member, state.store, "dc1") is None
 
 
-async def test_what_members_need_written() -> None:
+async def test_members_are_reconciled_with_the_necessary_writes() -> None:
     state, member = _State(), _server("s1")
     store = state.store
     assert reconcile.failed(member, store, "dc1") is None  # never heard of
@@ -149,7 +149,7 @@ async def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_o
     assert reconcile.succeeded_names(members, state.store) == {"old"}
 
 
-def test_what_became_of_a_name_in_other_letters_is_no_matter_of_the_live_node() -> None:
+def test_a_member_whose_name_differs_in_case_does_not_affect_the_live_node() -> None:
     alive, gone = _server("web-1"), _member("WEB-1", {}, MemberStatus.LEFT)
     assert reconcile.is_renamed(gone.name, [gone, alive])
     assert not reconcile.is_renamed(gone.name, [gone, _server("web-2")])

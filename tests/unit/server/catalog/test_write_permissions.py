@@ -21,7 +21,7 @@ from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
-from tests.support.endpoint_support import Only, ServerInMemory, may, registration
+from tests.support.endpoint_support import Only, ServerInMemory, authorizer_for, registration
 
 WEB = 'service "web" { policy = "write" }'
 SEES_NODES = 'node_prefix "" { policy = "read" }'
@@ -77,8 +77,8 @@ def _of_node(name: str) -> o.NodeSpecificRequest:
     return o.NodeSpecificRequest(node=name)
 
 
-def errors_of(answer: Any) -> list[tuple[int, str]]:
-    return [(one.op_index, one.what) for one in answer.errors or ()]
+def errors_of(response: Any) -> list[tuple[int, str]]:
+    return [(error.op_index, error.what) for error in response.errors or ()]
 
 
 PROXY = {"id": "p", "service": "web", "kind": c.CONNECT_PROXY, "port": 1}
@@ -102,7 +102,7 @@ def test_a_transaction_changes_nothing_that_belongs_to_another_service(
     server: ServerInMemory, op: txn.TxnOp
 ) -> None:
     before = run_to_completion(server.store.catalog.node_dump()).value
-    [(_, error)] = errors_of(applied(server, may(WEB), op))
+    [(_, error)] = errors_of(applied(server, authorizer_for(WEB), op))
     assert error.startswith(DENIED)
     assert run_to_completion(server.store.catalog.node_dump()).value == before
 
@@ -116,7 +116,7 @@ def test_a_transaction_changes_what_belongs_to_its_service(server: ServerInMemor
         service("get", id="web-2"),
         service("delete", id="web-1", service="web"),
     ]
-    assert errors_of(applied(server, may(WEB), *ops)) == []
+    assert errors_of(applied(server, authorizer_for(WEB), *ops)) == []
     assert server.store.catalog.instance("far", "web-1") is None
 
 
@@ -126,7 +126,7 @@ ID = "1" * 8 + "-1111-1111-1111-" + "1" * 12
 def test_a_node_id_is_not_taken_from_a_node_that_the_caller_may_not_write(
     server: ServerInMemory,
 ) -> None:
-    permissions = may('node "mine" { policy = "write" }')
+    permissions = authorizer_for('node "mine" { policy = "write" }')
     taken = node("set", node="mine", address="10.0.0.9", id=ID)
     assert errors_of(applied(server, permissions, taken)) == [(0, DENIED)]
     with pytest.raises(PermissionDeniedError):
@@ -154,20 +154,22 @@ def test_a_registration_takes_no_check_from_another_service_or_from_the_node(
         checks=[c.HealthCheck(**fields)],  # type: ignore[arg-type]
     )
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, request, may(WEB))
+        server.call(methods.CATALOG_REGISTER, request, authorizer_for(WEB))
 
 
 def test_an_id_in_other_letters_is_the_same_service(server: ServerInMemory) -> None:
     taken = c.NodeService(id="DB-9", service="web")
     request = registration(node="far", skip_node_update=True, service=taken)
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, request, may(WEB))
+        server.call(methods.CATALOG_REGISTER, request, authorizer_for(WEB))
 
 
 def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters(
     server: ServerInMemory,
 ) -> None:
-    all_but_db = may('service_prefix "" { policy = "write" } service "db" { policy = "deny" }')
+    all_but_db = authorizer_for(
+        'service_prefix "" { policy = "write" } service "db" { policy = "deny" }'
+    )
     for fields in (
         {"service": "DB"},
         {"service": "x", "kind": c.CONNECT_PROXY, "port": 1,
@@ -180,17 +182,17 @@ def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters
 
 
 def test_a_node_in_other_letters_is_the_same_node(server: ServerInMemory) -> None:
-    permissions = may('node "FAR" { policy = "write" }')
+    permissions = authorizer_for('node "FAR" { policy = "write" }')
     with pytest.raises(PermissionDeniedError):
         server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="FAR"), permissions)
 
 
-# --- what exists is not told
+# --- what exists is not revealed
 
 
-@pytest.mark.parametrize("ask", [applied, read])
-def test_a_transaction_does_not_tell_whether_a_hidden_row_exists(
-    server: ServerInMemory, ask: Any
+@pytest.mark.parametrize("operation", [applied, read])
+def test_a_transaction_does_not_reveal_whether_a_hidden_row_exists(
+    server: ServerInMemory, operation: Any
 ) -> None:
     server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key="secret")))
     pairs = [
@@ -202,40 +204,45 @@ def test_a_transaction_does_not_tell_whether_a_hidden_row_exists(
         (check("get", check_id="disk"), check("get", check_id="none")),
     ]
     for there, missing in pairs:
-        found, lacking = ask(server, may(""), there), ask(server, may(""), missing)
+        found, lacking = (
+            operation(server, authorizer_for(""), there),
+            operation(server, authorizer_for(""), missing),
+        )
         assert found.results == lacking.results
         assert str(found.errors).replace("secret", "none") == str(lacking.errors)
 
 
-def test_who_sees_the_node_is_told_of_hidden_services_as_of_missing_ones(
+def test_hidden_services_of_a_visible_node_are_reported_as_missing(
     server: ServerInMemory,
 ) -> None:
-    answer = read(server, may(SEES_NODES), service("get", id="db-9"), service("get", id="none"))
-    assert errors_of(answer) == [
+    response = read(
+        server, authorizer_for(SEES_NODES), service("get", id="db-9"), service("get", id="none")
+    )
+    assert errors_of(response) == [
         (0, 'service "db-9" on node "far" doesn\'t exist'),
         (1, 'service "none" on node "far" doesn\'t exist'),
     ]
 
 
 def test_errors_keep_their_places_beside_reads_that_show_nothing(server: ServerInMemory) -> None:
-    permissions = may('key "mine" { policy = "write" }')
-    answer = applied(server, permissions, key("get", "secret"), key("get", "mine"))
-    assert errors_of(answer) == [(1, 'key "mine" doesn\'t exist')]
+    permissions = authorizer_for('key "mine" { policy = "write" }')
+    response = applied(server, permissions, key("get", "secret"), key("get", "mine"))
+    assert errors_of(response) == [(1, 'key "mine" doesn\'t exist')]
 
 
 @pytest.mark.parametrize("wanted", [{"service_id": "%s"}, {"check_id": "service:%s"}])
-def test_a_deregistration_does_not_tell_what_exists(
+def test_a_deregistration_does_not_reveal_what_exists(
     server: ServerInMemory, wanted: dict[str, str]
 ) -> None:
-    def answer(permissions: str, name: str) -> str:
+    def respond(permissions: str, name: str) -> str:
         fields = {field: text % name for field, text in wanted.items()}
         request = c.DeregisterRequest(node="far", **fields)  # type: ignore[arg-type]
         with pytest.raises((PermissionDeniedError, RequestError)) as caught:
-            server.call(methods.CATALOG_DEREGISTER, request, may(permissions))
+            server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
         return str(caught.value).replace(name, "*")
 
-    assert answer(SEES_NODES, "db-9") == answer(SEES_NODES, "none") == DENIED
-    assert answer(WEB, "none") != DENIED  # who may register would find out anyway
+    assert respond(SEES_NODES, "db-9") == respond(SEES_NODES, "none") == DENIED
+    assert respond(WEB, "none") != DENIED  # who may register would find out anyway
 
 
 # --- nor do indexes tell
@@ -263,20 +270,20 @@ def _kv(server: ServerInMemory, key: str) -> None:
         (methods.HEALTH_NODE_CHECKS, _of_node("far"), _of_node("none")),
     ],
 )
-def test_what_is_hidden_has_the_index_of_what_does_not_exist(
+def test_a_hidden_row_has_the_index_of_a_missing_one(
     server: ServerInMemory, method: Method, hidden: Any, missing: Any
 ) -> None:
     _kv(server, "secret/a")
     _kv(server, "other")
     for permissions in (
-        may(""),
-        may('key "mine" { policy = "read" } service "mine" { policy = "read" }'),
+        authorizer_for(""),
+        authorizer_for('key "mine" { policy = "read" } service "mine" { policy = "read" }'),
     ):
         assert server.call(method, hidden, permissions) == server.call(method, missing, permissions)
 
 
 async def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
-    permissions = may('key_prefix "a/open/" { policy = "read" }')
+    permissions = authorizer_for('key_prefix "a/open/" { policy = "read" }')
     for key in ("a/open/1", "a/secret/1"):
         _kv(server, key)
     endpoint = server.table[methods.KVS_LIST]
@@ -295,17 +302,17 @@ async def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> N
 def test_the_checks_of_a_registration_do_not_repeat_the_same_request(
     server: ServerInMemory,
 ) -> None:
-    asked: list[str] = []
+    requests: list[str] = []
 
     class Counting(Only):
         def node_write(self, name: str) -> bool:
-            asked.append(name)
+            requests.append(name)
             return True
 
     checks = [c.HealthCheck(check_id=f"c{number}") for number in range(1024)]
     for _ in range(2):
         server.call(methods.CATALOG_REGISTER, registration(checks=checks), Counting())
-    assert len(asked) == 2
+    assert len(requests) == 2
     assert server.store.catalog.check("ok-node", "c1023") is not None
 
 
@@ -340,10 +347,10 @@ def test_an_application_cannot_become_a_mesh_gateway(
 ) -> None:
     server.call(methods.CATALOG_REGISTER, _gateway("real", "real"))
     with pytest.raises(PermissionDeniedError, match="Missing mesh:write"):
-        server.call(methods.CATALOG_REGISTER, _gateway(name, service_id), may(rules))
+        server.call(methods.CATALOG_REGISTER, _gateway(name, service_id), authorizer_for(rules))
     for verb in ("set", "cas"):
         op = service(verb, kind=c.MESH_GATEWAY, id=service_id, service=name, port=8443)
-        assert "Missing mesh:write" in applied(server, may(rules), op).errors[0].what
+        assert "Missing mesh:write" in applied(server, authorizer_for(rules), op).errors[0].what
 
 
 @pytest.mark.parametrize(
@@ -364,10 +371,12 @@ def test_gateways_of_the_guides_and_of_a_migrated_catalog_register(
     server: ServerInMemory, name: str, rules: str
 ) -> None:
     server.call(methods.CATALOG_REGISTER, _gateway("migrated", "old"))
-    server.call(methods.CATALOG_REGISTER, _gateway(name), may(rules))
+    server.call(methods.CATALOG_REGISTER, _gateway(name), authorizer_for(rules))
     assert server.store.catalog.count_of_kind(c.MESH_GATEWAY) == 2
 
 
 def test_another_spelling_of_the_kind_is_refused(server: ServerInMemory) -> None:
     with pytest.raises(RequestError, match="is unknown"):
-        server.call(methods.CATALOG_REGISTER, _gateway("web", kind="Mesh-Gateway"), may(WEB))
+        server.call(
+            methods.CATALOG_REGISTER, _gateway("web", kind="Mesh-Gateway"), authorizer_for(WEB)
+        )

@@ -5,14 +5,14 @@ from __future__ import annotations
 from proconsul.domain.kv.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnRequest
 from proconsul.domain.kv.types import DirEntry
 from proconsul.rpc import methods
-from tests.support.endpoint_support import ServerInMemory, may
+from tests.support.endpoint_support import ServerInMemory, authorizer_for
 
 
 def op(verb: str, key: str) -> TxnOp:
     return TxnOp(kv=TxnKVOp(verb, DirEntry.of(key, b"v")))
 
 
-def test_it_returns_exactly_its_key_as_it_was_at_that_point() -> None:
+def test_get_or_empty_returns_exactly_its_key_as_it_was_at_that_point() -> None:
     read = op("get-or-empty", "a")
     ops = [op("set", "ab"), read, op("get-tree", "a"), op("set", "a"), read]
     results = ServerInMemory().call(methods.TXN_APPLY, TxnRequest(ops=ops)).results
@@ -20,7 +20,9 @@ def test_it_returns_exactly_its_key_as_it_was_at_that_point() -> None:
     assert found == [("ab", b""), ("a", b""), ("ab", b"v"), ("a", b""), ("a", b"v")]
 
 
-def test_it_needs_only_the_permission_to_read() -> None:
+def test_get_or_empty_needs_only_the_permission_to_read() -> None:
     request = TxnReadRequest(ops=[op("get-or-empty", "secret"), op("get-or-empty", "a")])
-    out = ServerInMemory().call(methods.TXN_READ, request, may('key "a" { policy = "read" }'))
+    out = ServerInMemory().call(
+        methods.TXN_READ, request, authorizer_for('key "a" { policy = "read" }')
+    )
     assert [row.kv for row in out.results] == [DirEntry(key="a")]

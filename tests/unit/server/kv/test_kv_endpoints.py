@@ -14,11 +14,11 @@ from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
 def test_keys() -> None:
-    server, may = ServerInMemory(), only_ok()
+    server, authorizer = ServerInMemory(), only_ok()
 
-    def put(op_: str, key: str, may: Authorizer | None = None, **entry: Any) -> bool:
+    def put(op_: str, key: str, authorizer: Authorizer | None = None, **entry: Any) -> bool:
         request = kv.KVSRequest(op=op_, dir_ent=kv.DirEntry.of(key, b"v", **entry))
-        return bool(server.call(methods.KVS_APPLY, request, may))
+        return bool(server.call(methods.KVS_APPLY, request, authorizer))
 
     for key in ("ok/a", "ok/b/c", "no"):
         put(kv.KV_SET, key)
@@ -26,11 +26,11 @@ def test_keys() -> None:
     assert put(kv.KV_CAS, "ok/a", modify_index=11) is False
     for operation in (kv.KV_SET, kv.KV_DELETE, kv.KV_DELETE_TREE):
         with pytest.raises(PermissionDeniedError):
-            put(operation, "no", may)
+            put(operation, "no", authorizer)
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.KVS_GET, kv.KeyRequest(key="no"), may)
+        server.call(methods.KVS_GET, kv.KeyRequest(key="no"), authorizer)
     assert server.call(methods.KVS_GET, kv.KeyRequest(key="none")).entries is None
-    rows = server.call(methods.KVS_LIST, kv.KeyRequest(key=""), may).entries
+    rows = server.call(methods.KVS_LIST, kv.KeyRequest(key=""), authorizer).entries
     assert [r.key for r in rows] == ["ok/a", "ok/b/c"]
     assert server.call(methods.KVS_LIST, kv.KeyRequest(key="none")).entries is None
     keys = kv.KeyListRequest(prefix="ok/", separator="/")

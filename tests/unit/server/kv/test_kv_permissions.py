@@ -95,10 +95,10 @@ async def test_a_verb_needs_its_permission_on_the_key(name: str, verb: str, leve
 async def test_a_transaction_returns_exactly_the_readable_keys(name: str, verb: str) -> None:
     server = await _fill(ServerInMemory())
     for model, start in product(MODELS, ("a", "a/b")):
-        asked = [key for key in KEYS if key.startswith(start)] if verb == "get-tree" else [start]
+        requests = [key for key in KEYS if key.startswith(start)] if verb == "get-tree" else [start]
         response = await _call(server, model, name, ops=_ops(verb, start))
         found = [result.kv.key for result in response.results]
-        assert found == [key for key in asked if model.allows("read", key)], (model, start)
+        assert found == [key for key in requests if model.allows("read", key)], (model, start)
 
 
 async def test_reads_return_exactly_the_readable_keys() -> None:

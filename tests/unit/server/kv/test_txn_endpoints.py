@@ -22,11 +22,11 @@ from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, only_ok
 
 
-def apply(server: ServerInMemory, *parts: txn.TxnOp, may: Authorizer | None = None) -> Any:
+def apply(server: ServerInMemory, *parts: txn.TxnOp, authorizer: Authorizer | None = None) -> Any:
     table = server.table
     handler = table[methods.TXN_APPLY].handler
     request = txn.TxnRequest(datacenter="dc1", ops=list(parts))
-    return run_blocking(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
+    return run_blocking(handler(request, Call(authorizer or AllowAll(), None)))  # type: ignore[arg-type]
 
 
 def node_op(name: str, verb: str = "set", **fields: Any) -> txn.TxnOp:
@@ -42,16 +42,16 @@ def check_op(verb: str = "set", **fields: Any) -> txn.TxnOp:
     return txn.TxnOp(check=txn.TxnCheckOp(verb, c.HealthCheck(**fields)))
 
 
-def test_what_writes_the_catalog_gets_the_defaults_of_a_registration() -> None:
-    answer = apply(
+def test_a_catalog_operation_gets_the_defaults_of_a_registration() -> None:
+    response = apply(
         ServerInMemory(),
         node_op("ok-n"),
         service_op("ok-n", "ok-web"),
         check_op(node="ok-n", name="ok-check", status="passing"),
-        may=only_ok(),
+        authorizer=only_ok(),
     )
-    assert not answer.errors
-    node, service, check = answer.results
+    assert not response.errors
+    node, service, check = response.results
     assert (node.node.node, service.service.id) == ("ok-n", "ok-web")
     assert check.check.check_id == "ok-check"
 
@@ -70,9 +70,11 @@ def test_what_writes_the_catalog_gets_the_defaults_of_a_registration() -> None:
     ],
 )
 def test_why_an_operation_is_refused(part: txn.TxnOp, text: str) -> None:
-    answer = apply(ServerInMemory(), node_op("ok-first"), part, may=only_ok())
-    assert answer.results is None
-    assert [(error.op_index, in_words_of_1_8(error.what)) for error in answer.errors] == [(1, text)]
+    response = apply(ServerInMemory(), node_op("ok-first"), part, authorizer=only_ok())
+    assert response.results is None
+    assert [(error.op_index, in_words_of_1_8(error.what)) for error in response.errors] == [
+        (1, text)
+    ]
 
 
 def test_results_are_filtered_by_what_may_be_read() -> None:
@@ -83,23 +85,27 @@ def test_results_are_filtered_by_what_may_be_read() -> None:
         service_op("n", "web"),
         check_op(node="n", check_id="c", status="passing"),
     )
-    asked = (
+    operations = (
         node_op("n", "get"),
         service_op("n", "", "get", id="web"),
         check_op("get", node="n", check_id="c"),
     )
-    assert len(apply(server, *asked).results) == 3
-    assert apply(server, *asked, may=only_ok()).results == []
+    assert len(apply(server, *operations).results) == 3
+    assert apply(server, *operations, authorizer=only_ok()).results == []
 
 
 @pytest.mark.parametrize("body", [5, {"Op": "create", "Intention": {"ID": "i"}}])
 def test_nobody_changes_intentions_by_a_transaction(body: Any) -> None:
     part = txn.TxnOp(intention=Raw(msgspec.msgpack.encode(body)))
-    answer = apply(ServerInMemory(), part)
-    assert [one.what for one in answer.errors] == ["intentions cannot be changed in a transaction"]
+    response = apply(ServerInMemory(), part)
+    assert [error.what for error in response.errors] == [
+        "intentions cannot be changed in a transaction"
+    ]
 
 
-async def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_their_locks() -> None:
+async def test_a_transaction_destroys_sessions_for_tokens_that_may_write_them_and_leaves_their_locks() -> (
+    None
+):
     server = ServerInMemory()
     node = c.RegisterRequest(
         node="n",
@@ -112,8 +118,8 @@ async def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_the
     lock = kv.KVSRequest(op="lock", dir_ent=kv.DirEntry(key="k", session="5e55"))
     assert await server.apply(MessageType.KVS, lock) is True
     end = txn.TxnOp(session=txn.TxnSessionOp("delete", s.Session(id="5e55")))
-    refused = apply(server, end, may=only_ok())
-    assert [one.what for one in refused.errors] == [
+    refused = apply(server, end, authorizer=only_ok())
+    assert [error.what for error in refused.errors] == [
         "Permission denied: token lacks permission 'session:write'"
     ]
     assert not apply(server, end).errors
@@ -122,21 +128,21 @@ async def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_the
     assert row is not None
     assert row.session == "5e55"
     again = apply(server, txn.TxnOp(kv=txn.TxnKVOp("set", kv.DirEntry(key="other"))), end)
-    assert [one.what for one in again.errors] == [
+    assert [error.what for error in again.errors] == [
         "failed to delete session: failed deleting session: not found"
     ]
     assert server.store.kv.get("other").value is None
 
 
-async def test_what_reads_alone_does_not_write() -> None:
+async def test_a_read_only_transaction_does_not_write() -> None:
     server = ServerInMemory()
     handler = server.table[methods.TXN_READ].handler
     parts = [
         txn.TxnOp(kv=txn.TxnKVOp("check-not-exists", kv.DirEntry(key="k"))),
         txn.TxnOp(kv=txn.TxnKVOp("set", kv.DirEntry(key="k"))),
     ]
-    answer = await handler(txn.TxnReadRequest(ops=parts), Call(AllowAll(), None))  # type: ignore[arg-type]
-    assert [(one.op_index, one.what) for one in answer.errors] == [
+    response = await handler(txn.TxnReadRequest(ops=parts), Call(AllowAll(), None))  # type: ignore[arg-type]
+    assert [(error.op_index, error.what) for error in response.errors] == [
         (1, "cannot write in a read-only transaction")
     ]
 
@@ -144,8 +150,8 @@ async def test_what_reads_alone_does_not_write() -> None:
 async def test_a_value_that_is_no_bytes_never_gets_into_the_log() -> None:
     server = ServerInMemory()
     entry = kv.DirEntry(key="k", raw_value=Raw(b"\x05"))
-    answer = apply(server, txn.TxnOp(kv=txn.TxnKVOp("set", entry)))
-    assert [one.what for one in answer.errors] == ["the value must be bytes"]
+    response = apply(server, txn.TxnOp(kv=txn.TxnKVOp("set", entry)))
+    assert [error.what for error in response.errors] == ["the value must be bytes"]
     handler = server.table[methods.KVS_APPLY].handler
     request = kv.KVSRequest(op="set", dir_ent=entry)
     with pytest.raises(RequestError, match="the value must be bytes"):

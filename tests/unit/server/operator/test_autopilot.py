@@ -50,7 +50,7 @@ class _Cluster:
         self.done: list[tuple[str, str]] = []
         self.error: Exception | None = None
         self.now_ns = 100 * SECOND
-        self.answers: dict[str, RaftStats] = {}
+        self.responses: dict[str, RaftStats] = {}
         """By node name; a server without one is silent."""
         self.metrics, self.datacenter, self.wan = Metrics(), "dc1", None
         self.lan = SimpleNamespace(members=lambda: self.members, force_leave=self._force)
@@ -71,15 +71,15 @@ class _Cluster:
     def unix_ns(self) -> int:
         return self.now_ns
 
-    def answer(self, *names: str, contact: str = "10ms", behind: int = 0) -> None:
+    def respond(self, *names: str, contact: str = "10ms", behind: int = 0) -> None:
         for name in names:
-            self.answers[name] = RaftStats(contact, 7, 1000 - behind)
+            self.responses[name] = RaftStats(contact, 7, 1000 - behind)
 
     async def _rpc(self, to: Any, method: str, body: bytes, _deadline: float) -> bytes:
         assert (method, body) == ("Status.RaftStats", b"\x80")
-        if to.node not in self.answers:
+        if to.node not in self.responses:
             raise TransportError("silent", safe_to_retry=True)
-        return encode(self.answers[to.node])
+        return encode(self.responses[to.node])
 
     async def _force(self, name: str) -> None:
         self.done.append(("force_leave", name))
@@ -98,11 +98,11 @@ def _pilot(cluster: _Cluster) -> Autopilot:
     return Autopilot(cluster, cluster.raft, cluster.views, cluster, cluster.pool)  # type: ignore[arg-type]
 
 
-async def test_health_as_servers_tell_it() -> None:
+async def test_health_as_servers_report_it() -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     cluster = _Cluster(members, [_peer(m) for m in members])
-    cluster.answer("s2")
-    cluster.answer("s3", contact="never")
+    cluster.respond("s2")
+    cluster.respond("s3", contact="never")
     pilot = _pilot(cluster)
     await pilot.look(cluster.settings)
     rows = pilot.health.servers or []
@@ -118,21 +118,21 @@ async def test_health_as_servers_tell_it() -> None:
 
 async def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
     members = [_member(f"s{i}") for i in range(1, 6)]
-    cluster, asked = _Cluster(members, [_peer(m) for m in members[:2]]), list[str]()
+    cluster, queried = _Cluster(members, [_peer(m) for m in members[:2]]), list[str]()
 
     async def rpc(to: Any, *_: Any) -> bytes:
-        asked.append(to.node)
+        queried.append(to.node)
         return encode(RaftStats("10ms", 7, 1000))
 
     cluster.pool.rpc = rpc
     await _pilot(cluster).look(cluster.settings)
-    assert asked == ["s2"]
+    assert queried == ["s2"]
 
 
 async def test_a_server_that_gossip_lost_is_unhealthy_and_nameless() -> None:
     members = [_member(f"s{i}") for i in (1, 2, 3)]
     cluster = _Cluster(members[:2], [_peer(m) for m in members])
-    cluster.answer("s2")
+    cluster.respond("s2")
     pilot = _pilot(cluster)
     await pilot.look(cluster.settings)
     lost = (pilot.health.servers or [])[2]
@@ -150,11 +150,11 @@ async def test_a_fourth_voter_waits_for_its_log_and_for_stability() -> None:
         await pilot.look(cluster.settings)
         return await pilot.promote(cluster.settings)
 
-    cluster.answer("s2", "s3")
-    cluster.answer("s4", behind=251)
+    cluster.respond("s2", "s3")
+    cluster.respond("s4", behind=251)
     assert not await round_at(100)
     assert not await round_at(120)  # however long: its log is not there yet
-    cluster.answer("s4", behind=250)
+    cluster.respond("s4", behind=250)
     assert not await round_at(121)
     assert not await round_at(130)
     assert await round_at(131)
@@ -167,7 +167,7 @@ async def test_the_second_voter_waits_for_its_log_alone() -> None:
     cluster = _Cluster(members, [_peer(m, s) for m, s in zip(members, suffrages, strict=True)])
     pilot = _pilot(cluster)
     for behind, expected in ((500, []), (0, [("promote", members[1].tags["id"])])):
-        cluster.answer("s2", "s3", behind=behind)
+        cluster.respond("s2", "s3", behind=behind)
         await pilot.look(cluster.settings)
         await pilot.promote(cluster.settings)
         assert cluster.done == expected
@@ -177,7 +177,7 @@ async def test_a_server_that_left_during_another_promotion_is_not_brought_back()
     members = [_member(f"s{i}") for i in range(1, 4)]
     peers = [_peer(members[0]), *(_peer(m, Suffrage.NONVOTER) for m in members[1:])]
     cluster = _Cluster(members, peers)
-    cluster.answer("s2", "s3")
+    cluster.respond("s2", "s3")
     promoted: list[tuple[str, int]] = []
 
     async def add_voter(server_id: str, _address: str, _deadline: float, prev_index: int) -> int:
@@ -208,7 +208,7 @@ async def test_a_server_under_a_new_name_is_evaluated_by_that_one() -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     old = replace(members[3], name="old", status=MemberStatus.FAILED)
     cluster = _Cluster([*members, old], [_peer(m) for m in members])
-    cluster.answer("s2", "s3", "s4")
+    cluster.respond("s2", "s3", "s4")
     pilot = _pilot(cluster)
     await pilot.look(cluster.settings)
     assert pilot.health.healthy
@@ -224,7 +224,7 @@ async def test_a_failed_nonvoter_goes_immediately() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_who_gossip_never_knew_goes_after_a_whole_round(
+async def test_a_server_that_gossip_never_knew_goes_after_a_whole_round(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
@@ -240,11 +240,13 @@ async def test_who_gossip_never_knew_goes_after_a_whole_round(
 
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("error", [NotLeader(None), TimeoutError()])
-async def test_errors_do_not_end_it(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_errors_do_not_stop_autopilot(
+    error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.02)
     members = [_member(f"s{i}") for i in (1, 2)]
     cluster = _Cluster(members, [_peer(members[0]), _peer(members[1], Suffrage.NONVOTER)])
-    cluster.answer("s2")
+    cluster.respond("s2")
     cluster.error = error
     running = asyncio.get_running_loop().create_task(_pilot(cluster).run())
     async with asyncio.timeout(10):
@@ -308,7 +310,7 @@ async def test_a_server_whose_log_we_cannot_apply_is_not_promoted(
 ) -> None:
     ours, theirs = _member("s1"), _consul("s2", version)
     cluster = _Cluster([ours, theirs], [_peer(ours), _peer(theirs, Suffrage.NONVOTER)])
-    cluster.answer("s2")
+    cluster.respond("s2")
     pilot = _pilot(cluster)
     await pilot.look(cluster.settings)
     assert await pilot.promote(cluster.settings) is votes
@@ -319,7 +321,7 @@ async def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> N
     cluster = _Cluster(members, list(map(_peer, members)))
     pilot = _pilot(cluster)
     for healthy, done in (("s3", []), ("s2", [("demote", members[2].tags["id"])])):
-        cluster.answer(healthy)
+        cluster.respond(healthy)
         await pilot.look(cluster.settings)
         await pilot.demote()
         assert cluster.done == done
@@ -382,7 +384,7 @@ async def test_a_follower_reports_the_health_by_the_leaders_log() -> None:
         rows = (await _pilot(cluster).current_health()).servers or ()
         return [row.name for row in rows if row.healthy]
 
-    cluster.answer("s3", behind=-500)
+    cluster.respond("s3", behind=-500)
     assert await healthy() == []
-    cluster.answer("s2", behind=-500)
+    cluster.respond("s2", behind=-500)
     assert await healthy() == ["s2", "s3"]

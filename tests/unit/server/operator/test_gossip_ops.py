@@ -53,18 +53,20 @@ class Gossip(GossipOps):
         self.events.append((name, payload))
 
 
-def call(gossip: Gossip, method: Method, request: Any, may: Authorizer | None = None) -> Any:
+def call(gossip: Gossip, method: Method, request: Any, authorizer: Authorizer | None = None) -> Any:
     handler = EndpointTable(gossip.endpoints())[method].handler
-    return run_blocking(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
+    return run_blocking(handler(request, Call(authorizer or AllowAll(), None)))  # type: ignore[arg-type]
 
 
-def keyring(gossip: Gossip, may: Authorizer | None = None, **fields: Any) -> list[tuple[str, bool]]:
+def keyring(
+    gossip: Gossip, authorizer: Authorizer | None = None, **fields: Any
+) -> list[tuple[str, bool]]:
     request = ops.KeyringRequest(**{"operation": "list", **fields})
-    answer = call(gossip, methods.INTERNAL_KEYRING_OPERATION, request, may)
-    return [(row.datacenter, row.wan) for row in answer.responses]
+    response = call(gossip, methods.INTERNAL_KEYRING_OPERATION, request, authorizer)
+    return [(row.datacenter, row.wan) for row in response.responses]
 
 
-def test_all_pools_of_all_datacenters_are_asked() -> None:
+def test_all_pools_of_all_datacenters_are_queried() -> None:
     everywhere = [("dc1", True), ("dc1", False), ("dc2", False), ("dc3", False)]
     assert keyring(Gossip()) == everywhere
     assert keyring(Gossip(), operation="install", key="k") == everywhere
@@ -74,7 +76,7 @@ def test_all_pools_of_all_datacenters_are_asked() -> None:
     assert keyring(Gossip(wan=False)) == here
 
 
-def test_a_datacenter_that_cannot_be_asked_fails_all_and_nothing_is_repeated() -> None:
+def test_a_datacenter_that_cannot_be_queried_fails_all_and_nothing_is_repeated() -> None:
     with pytest.raises(RequestError, match="unreachable") as caught:
         keyring(Gossip(broken="dc3"))
     method = methods.INTERNAL_KEYRING_OPERATION
@@ -90,7 +92,7 @@ def test_a_datacenter_that_cannot_be_asked_fails_all_and_nothing_is_repeated() -
         ("melt", "Invalid keyring operation"),
     ],
 )
-def test_who_may_see_and_change_keys(operation: str, text: str) -> None:
+def test_reading_and_changing_keys_needs_permissions(operation: str, text: str) -> None:
     with pytest.raises(DomainError, match=text):
         keyring(Gossip(), only_ok(), operation=operation)
 

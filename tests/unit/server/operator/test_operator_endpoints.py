@@ -43,7 +43,7 @@ def test_autopilot_is_configured() -> None:
     write = op.AutopilotSetConfigRequest(config=op.DEFAULT_AUTOPILOT)
     assert (
         server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, write) is False
-    )  # no CAS, no answer
+    )  # no CAS, no response
     assert server.call(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc).max_trailing_logs == 250
     stale = op.AutopilotSetConfigRequest(config=op.AutopilotConfig(modify_index=1), cas=True)
     assert server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, stale) is False
@@ -99,7 +99,7 @@ def test_usage_counts_what_the_catalog_holds() -> None:
         server.call(methods.OPERATOR_USAGE, op.UsageRequest(), NOBODY)
 
 
-def test_who_may_write_as_an_operator_hands_leadership_over() -> None:
+def test_a_leadership_transfer_needs_operator_write() -> None:
     server, request = ServerInMemory(), op.TransferLeaderRequest(id="i")
     with pytest.raises(PermissionDeniedError):
         server.call(methods.OPERATOR_TRANSFER_LEADER, request, NOBODY)

@@ -99,7 +99,7 @@ async def test_two_in_bootstrap_mode_do_not_mix() -> None:
     assert server.done == []
 
 
-async def test_who_left_or_was_forgotten_is_removed_but_never_oneself() -> None:
+async def test_a_server_that_left_or_was_reaped_is_removed_but_never_by_itself() -> None:
     one, two = _member("s1"), _member("s2")
     server = _Server([one], [_peer(one), _peer(two)])
     rules = _rules(server)
@@ -109,7 +109,7 @@ async def test_who_left_or_was_forgotten_is_removed_but_never_oneself() -> None:
     assert server.done == [("remove", two.tags["id"])]
 
 
-async def test_who_comes_to_the_address_of_another_takes_its_place() -> None:
+async def test_a_server_that_comes_to_the_address_of_another_takes_its_place() -> None:
     one, two = _member("s1"), _member("s2")
     three = _member("s3", port=two.tags["port"])
     server = _Server([one, three], [_peer(one), _peer(two)])
@@ -117,7 +117,7 @@ async def test_who_comes_to_the_address_of_another_takes_its_place() -> None:
     assert server.done == [("remove", two.tags["id"]), ("add", three.tags["id"])]
 
 
-async def test_who_moved_away_keeps_its_vote_when_another_comes_to_its_address() -> None:
+async def test_a_server_that_moved_away_keeps_its_vote_when_another_comes_to_its_address() -> None:
     one, two, three = _member("s1"), _member("s2"), _member("s3")
     moved, successor = _member("s2", port="9999"), _member("s3", port=two.tags["port"])
     server = _Server([one, moved, successor], [_peer(one), _peer(two), _peer(three)])
@@ -152,22 +152,22 @@ async def test_a_server_at_the_address_of_one_that_seems_alive_waits_until_gossi
 
 
 async def test_a_leader_that_moved_corrects_its_own_address() -> None:
-    one = _member("s1")
-    server = _Server([one], [RaftPeer(Suffrage.VOTER, one.tags["id"], "10.0.0.9:8300")])
-    await _rules(server).joined(_meta(one))
-    assert server.done == [("add", one.tags["id"])]
+    first = _member("s1")
+    server = _Server([first], [RaftPeer(Suffrage.VOTER, first.tags["id"], "10.0.0.9:8300")])
+    await _rules(server).joined(_meta(first))
+    assert server.done == [("add", first.tags["id"])]
 
 
 @pytest.mark.parametrize("status", [MemberStatus.LEFT, MemberStatus.FAILED])
 async def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(
     status: MemberStatus,
 ) -> None:
-    one, old = _member("s1"), _member("s2", status)
+    first, old = _member("s1"), _member("s2", status)
     new = structs.replace(old, name="renamed", status=MemberStatus.ALIVE)
-    server = _Server([one, new, old], [_peer(one), _peer(new)])
+    server = _Server([first, new, old], [_peer(first), _peer(new)])
     await _rules(server).gone(_meta(old).id)
     assert server.done == []
-    assert [m.name for m, _ in servers_of([new, old, one])] == [
+    assert [m.name for m, _ in servers_of([new, old, first])] == [
         "renamed",
         "s1",
     ]

@@ -82,13 +82,13 @@ def _fails(
     request: SnapshotRequest, error: type[ProconsulError], server: _Server | None = None
 ) -> list[str]:
     dialer, server = _Dialer(), server or _Server()
-    asked = Snapshots(server, server, server, None, dialer)  # type: ignore[arg-type]
+    endpoint = Snapshots(server, server, server, None, dialer)  # type: ignore[arg-type]
     with pytest.raises(error):
-        run_blocking(asked.snapshot(request, nothing()))
+        run_blocking(endpoint.snapshot(request, nothing()))
     return dialer.tried
 
 
-def test_the_way_of_a_request() -> None:
+def test_the_route_of_a_request() -> None:
     assert _fails(SnapshotRequest("dc1"), HopError) == ["s1"]
     assert _fails(SnapshotRequest(), HopError) == ["s1"]
     server = _Server()
@@ -105,7 +105,7 @@ def test_a_server_that_rebuilds_its_state_passes_a_stale_save_to_the_leader() ->
     assert _fails(SnapshotRequest(allow_stale=True), HopError, server) == ["s1"]
 
 
-def test_what_is_refused_here() -> None:
+def test_invalid_snapshot_requests_are_refused() -> None:
     server = _Server()
     stale = {"allow_stale": True}
     assert _fails(SnapshotRequest(op=SnapshotOp.RESTORE, **stale), DomainError, server) == []
@@ -168,8 +168,10 @@ async def test_only_a_few_archives_are_held_concurrently(monkeypatch: pytest.Mon
             for _ in range(3):
                 with pytest.raises(DomainError, match="failed to write snapshot file"):
                     await server.snapshots.snapshot(request, nothing())
-        for answer in [(await server.snapshots.snapshot(request, nothing()))[1] for _ in range(2)]:
-            await answer.aclose()
+        for response in [
+            (await server.snapshots.snapshot(request, nothing()))[1] for _ in range(2)
+        ]:
+            await response.aclose()
 
 
 async def _archive(server: Server) -> bytes:
@@ -180,7 +182,7 @@ async def _archive(server: Server) -> bytes:
 RESTORE = SnapshotRequest("dc1", op=SnapshotOp.RESTORE)
 
 
-async def test_who_goes_away_during_a_restore_leaves_a_whole_leader() -> None:
+async def test_a_caller_that_disconnects_during_a_restore_leaves_the_leader_intact() -> None:
     server = Server(server_config("s1"), Metrics())
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)
@@ -280,8 +282,8 @@ async def test_temporary_files_are_closed_and_never_by_the_loop(
         await until(lambda: server.ready_for_consistent_reads)
         monkeypatch.setattr(tempfile, "TemporaryFile", Noting)
         monkeypatch.setattr(tempfile, "SpooledTemporaryFile", Noting)
-        _, answer = await server.snapshots.snapshot(SnapshotRequest(), nothing())
-        data = b"".join([chunk async for chunk in answer])
+        _, response = await server.snapshots.snapshot(SnapshotRequest(), nothing())
+        data = b"".join([chunk async for chunk in response])
         with pytest.raises(ArchiveError) if is_damaged else nullcontext():
             await server.snapshots.snapshot(RESTORE, _bytes(data[:100] if is_damaged else data))
         await until(lambda: all(closers.values()))

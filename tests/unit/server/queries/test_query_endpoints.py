@@ -22,7 +22,7 @@ from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.queries.endpoints import PreparedQueryEndpoints, prepared_queries
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
-from tests.support.endpoint_support import ServerInMemory, may, only_ok
+from tests.support.endpoint_support import ServerInMemory, authorizer_for, only_ok
 
 TEMPLATE = q.QueryTemplateOptions(type=q.NAME_PREFIX_MATCH)
 
@@ -35,12 +35,12 @@ class QueryServerInMemory(ServerInMemory):
         context: Any = self
         queries = prepared_queries(context, context, lambda: ["dc1", "near", "far", "broken"])
         self.table = EndpointTable([*self.table, *queries.endpoints])
-        self.asked: list[tuple[str, Any]] = []
+        self.requests: list[tuple[str, Any]] = []
         self.remote: set[str] = set()
 
     async def call_datacenter(self, method: Method, datacenter: str, request: Any) -> Any:
         assert method == methods.PREPARED_QUERY_EXECUTE_REMOTE
-        self.asked.append((datacenter, request))
+        self.requests.append((datacenter, request))
         if datacenter == "broken":
             raise ProconsulError("no way there")
         rows = [c.CheckServiceNode()] if datacenter in self.remote else []
@@ -55,19 +55,19 @@ class QueryServerInMemory(ServerInMemory):
     async def resolve(self, _token: str) -> Authorizer:
         return only_ok()
 
-    def create(self, may: Authorizer | None = None, **fields: Any) -> str:
+    def create(self, authorizer: Authorizer | None = None, **fields: Any) -> str:
         fields.setdefault("service", q.ServiceQuery(service="ok-web"))
         request = q.PreparedQueryRequest(op=q.CREATE, query=q.PreparedQuery(**fields))
-        return str(self.call(methods.PREPARED_QUERY_APPLY, request, may))
+        return str(self.call(methods.PREPARED_QUERY_APPLY, request, authorizer))
 
     def execute(
-        self, name: str, may: Authorizer | None = None, **fields: Any
+        self, name: str, authorizer: Authorizer | None = None, **fields: Any
     ) -> q.PreparedQueryExecuteResponse:
         request = q.PreparedQueryExecuteRequest(query_id_or_name=name, **fields)
-        answer: q.PreparedQueryExecuteResponse = self.call(
-            methods.PREPARED_QUERY_EXECUTE, request, may
+        response: q.PreparedQueryExecuteResponse = self.call(
+            methods.PREPARED_QUERY_EXECUTE, request, authorizer
         )
-        return answer
+        return response
 
     def instance(self, node: str, **fields: Any) -> None:
         service = c.NodeService(id="w", service="ok-web", port=80)
@@ -80,8 +80,8 @@ class QueryServerInMemory(ServerInMemory):
         self.call(methods.CATALOG_REGISTER, register)
 
 
-def nodes(answer: q.PreparedQueryExecuteResponse) -> list[str]:
-    return [row.node.node for row in answer.nodes or ()]
+def nodes(response: q.PreparedQueryExecuteResponse) -> list[str]:
+    return [row.node.node for row in response.nodes or ()]
 
 
 @pytest.fixture
@@ -166,30 +166,30 @@ def test_failing_over(server: QueryServerInMemory) -> None:
     ):
         server.create(name=name, service=replace(sick, failover=failover))
     assert server.execute("no").failovers == 0
-    answer = server.execute("nearest", limit=3, connect=True, token="t", allow_stale=True)
-    assert (answer.failovers, answer.datacenter, answer.nodes) == (1, "near", [])
-    (datacenter, request), *_ = server.asked
+    response = server.execute("nearest", limit=3, connect=True, token="t", allow_stale=True)
+    assert (response.failovers, response.datacenter, response.nodes) == (1, "near", [])
+    (datacenter, request), *_ = server.requests
     assert (datacenter, request.datacenter, request.query.name) == ("near", "near", "nearest")
     assert (request.limit, request.connect, request.token, request.allow_stale) == (
         3, True, "t", True,
     )  # fmt: skip
     server.remote = {"far"}
-    answer = server.execute("named")
-    assert (answer.failovers, answer.datacenter) == (3, "far")
-    assert [name for name, _ in server.asked] == ["near", "near", "broken", "far"]
+    response = server.execute("named")
+    assert (response.failovers, response.datacenter) == (3, "far")
+    assert [name for name, _ in server.requests] == ["near", "near", "broken", "far"]
 
 
 def test_execution_for_another_datacenter(server: QueryServerInMemory) -> None:
     query = q.PreparedQuery(service=q.ServiceQuery(service="ok-web"))
     request = q.PreparedQueryExecuteRemoteRequest(query=query, limit=2, require_consistent=True)
-    answer = server.call(methods.PREPARED_QUERY_EXECUTE_REMOTE, request)
-    assert len(answer.nodes) == 2
+    response = server.call(methods.PREPARED_QUERY_EXECUTE_REMOTE, request)
+    assert len(response.nodes) == 2
     assert server.consistent == 1
     server.instance("bad5")
-    answer = server.call(
+    response = server.call(
         methods.PREPARED_QUERY_EXECUTE_REMOTE, replace(request, limit=0), only_ok()
     )
-    assert sorted(nodes(answer)) == ["ok-1", "ok-2", "ok-3"]
+    assert sorted(nodes(response)) == ["ok-1", "ok-2", "ok-3"]
 
 
 def test_the_querys_own_token_decides(server: QueryServerInMemory) -> None:
@@ -206,7 +206,7 @@ def test_permissions_to_queries(server: QueryServerInMemory) -> None:
     with pytest.raises(PermissionDeniedError):
         server.create(only_ok(), name="", template=TEMPLATE)
     listed = server.call(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest(), only_ok()).queries
-    assert [(one.id, one.token) for one in listed] == [(mine, REDACTED)]
+    assert [(row.id, row.token) for row in listed] == [(mine, REDACTED)]
     assert len(server.call(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest()).queries) == 2
     get = q.PreparedQuerySpecificRequest(query_id=other)
     for method, request in (
@@ -226,7 +226,7 @@ def test_permissions_to_queries(server: QueryServerInMemory) -> None:
             )
 
 
-def test_what_is_refused(server: QueryServerInMemory) -> None:
+def test_invalid_requests_are_refused(server: QueryServerInMemory) -> None:
     with pytest.raises(QueryNotFoundError, match="Query not found"):
         server.execute("nope")
     with pytest.raises(RequestError, match="Must be bound to a session"):
@@ -281,7 +281,7 @@ def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_a
 ) -> None:
     monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
     monkeypatch.setattr(q, "UNNAMED_BYTES_MAX", 200_000)
-    first, second, nobody = new_session(server), new_session(server), may("")
+    first, second, nobody = new_session(server), new_session(server), authorizer_for("")
     ids = [server.create(nobody, session=first, service=LARGE) for _ in range(2)]
     with pytest.raises(RequestError, match="without a name of this session"):
         server.create(nobody, session=first, service=LARGE)
@@ -294,7 +294,9 @@ def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_a
             methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op=op, query=stored), nobody
         )
     server.create(nobody, session=first, service=LARGE)
-    server.create(may('query_prefix "" { policy = "write" }'), session=first, service=LARGE)
+    server.create(
+        authorizer_for('query_prefix "" { policy = "write" }'), session=first, service=LARGE
+    )
 
 
 async def test_queries_that_arrive_together_cannot_pass_the_limit(
@@ -310,6 +312,6 @@ async def test_queries_that_arrive_together_cannot_pass_the_limit(
         return await apply(type_, command)
 
     monkeypatch.setattr(server, "apply", slowly)
-    calls = [handler(request, Call(may(""), None)) for _ in range(10)]
+    calls = [handler(request, Call(authorizer_for(""), None)) for _ in range(10)]
     results = await asyncio.gather(*calls, return_exceptions=True)
     assert sum(isinstance(result, str) for result in results) == 2

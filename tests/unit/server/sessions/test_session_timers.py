@@ -48,7 +48,7 @@ class _Log:
 
 
 @pytest.mark.virtual_time
-async def test_sessions_end_after_twice_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sessions_expire_after_twice_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_timers, "RETRY_S", 0.01)
     log = _Log()
     log.failures = 2
@@ -110,8 +110,8 @@ async def test_a_session_and_its_lock_on_a_server() -> None:
         other = await create()
         assert await lock("k", short)
         assert not await lock("k", other)
-        asked = s.SessionSpecificRequest(datacenter="dc1", session=short)  # the old name
-        renewed = await server.call(methods.SESSION_RENEW, asked)
+        query = s.SessionSpecificRequest(datacenter="dc1", session=short)  # the old name
+        renewed = await server.call(methods.SESSION_RENEW, query)
         assert [row.id for row in renewed.sessions] == [short]
         await until(lambda: server.store.sessions.get(short).value is None)
         assert not await lock("k", other)  # it rests
@@ -119,6 +119,6 @@ async def test_a_session_and_its_lock_on_a_server() -> None:
         while not await lock("k", other):
             assert asyncio.get_running_loop().time() < deadline
             await asyncio.sleep(0.02)
-        assert (await server.call(methods.SESSION_RENEW, asked)).sessions is None
+        assert (await server.call(methods.SESSION_RENEW, query)).sessions is None
         listed = await server.call(methods.SESSION_LIST, s.SessionSpecificRequest(datacenter="dc1"))
         assert [row.id for row in listed.sessions] == [other]

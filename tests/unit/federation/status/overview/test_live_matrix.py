@@ -52,9 +52,9 @@ async def test_viewers_share_requests_that_end_with_them(
     servers: Servers, live: LiveMatrix
 ) -> None:
     seen, one_round = (await live.get(0, 0))[0], servers.calls
-    answers = await asyncio.gather(*(live.get(seen, 10) for _ in range(50)))
+    responses = await asyncio.gather(*(live.get(seen, 10) for _ in range(50)))
     await asyncio.sleep(3600)
-    assert {index for index, _ in answers} == {seen}
+    assert {index for index, _ in responses} == {seen}
     assert servers.calls <= 6 * one_round
 
 

@@ -45,7 +45,7 @@ def make_config(**settings_: Any) -> SerfConfig:
 
 
 class Book:
-    """A roster and what it told."""
+    """A roster and what it reported."""
 
     def __init__(self, **settings_: Any) -> None:
         self.events: list[MemberEvent] = []
@@ -278,7 +278,9 @@ def test_names_of_events_may_be_any_bytes():
     serf = Serf(make_config(), random.Random(1))
     serf.start(0.0)
     serf.user_event("\udcff", b"", 0.0)
-    assert [one.name for one in serf.take_outputs() if isinstance(one, UserEvent)] == ["\udcff"]
+    assert [output.name for output in serf.take_outputs() if isinstance(output, UserEvent)] == [
+        "\udcff"
+    ]
 
 
 def test_very_many_members_are_reaped_a_few_at_a_time_and_one_that_returns_meanwhile_stays():

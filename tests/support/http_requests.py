@@ -18,20 +18,20 @@ def make(agent: FakeAgent | None = None, **config: Any) -> tuple[HttpApi, FakeAg
     return build_api(agent, runtime_config(**config)), agent
 
 
-async def ask(
+async def send_request(
     api: HttpApi, method: str, target: str, body: bytes | str = b"", **headers: str
 ) -> Response:
     request = Request(method, target.encode(), ("127.0.0.1", 5))
     request.body = body.encode() if isinstance(body, str) else body
     request.headers = {k.replace("_", "-").lower().encode(): v.encode() for k, v in headers.items()}
-    answer = api(request)
-    return answer if isinstance(answer, Response) else await answer
+    response = api(request)
+    return response if isinstance(response, Response) else await response
 
 
 def get(api: HttpApi, target: str, **headers: str) -> Response:
-    return run_blocking(ask(api, "GET", target, **headers))
+    return run_blocking(send_request(api, "GET", target, **headers))
 
 
 def put(api: HttpApi, target: str, body: Any = b"") -> Response:
     raw = body if isinstance(body, (bytes, str)) else json.dumps(body)
-    return run_blocking(ask(api, "PUT", target, raw))
+    return run_blocking(send_request(api, "PUT", target, raw))
