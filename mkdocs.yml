@@ -63,6 +63,7 @@ nav:
   - How-to guides:
       - Operate:
           - Everyday operation: how-to/operating.md
+          - Upgrade and downgrade: how-to/upgrading.md
           - Schedule and restore snapshots: how-to/snapshots.md
           - Use the console: how-to/console.md
           - See the traffic between services: how-to/traffic.md

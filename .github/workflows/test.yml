@@ -40,6 +40,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # one test runs an earlier commit
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -121,7 +121,7 @@ def test_a_newer_field_is_refused_until_all_servers_are_upgraded(
 ) -> None:
     new, other, old = servers = quorum(agents, OURS, OURS, previous)
     client = ready(agents.client(OURS, "c1", new))
-    refusal = "cannot store Services.DisableAutoHostRewrite: upgrade the server s3"
+    refusal = "cannot store Entry.Services.DisableAutoHostRewrite: upgrade the server s3"
     for leader in (old, new):
         let_lead(leader)
         for agent in (new, other, client):
@@ -156,6 +156,8 @@ def test_a_downgrade_starts_only_if_it_loses_nothing(
     server.put("/v1/config", PLAIN)
     assert ready(restart(server, previous)).get(ENTRY)["Services"] == PLAIN["Services"]
     assert until(last_backup) == first
+    joined = agents.client(previous, "s2", server, server=True)  # no guard may be left in the log
+    until(lambda: joined.get(f"{ENTRY}?stale"))
 
 
 def test_an_older_server_joins_only_while_no_newer_field_is_stored(
@@ -202,7 +204,7 @@ def test_a_service_field_by_the_recipe_never_splits_three_builds(
         ready(restart(server, following))
     until(lambda: stewards() == ["ann"] * 3)
     for agent in (this, client):
-        assert restart(agent, OURS).wait_exit() != 0
+        assert restart(agent, OURS, signal.SIGKILL).wait_exit() != 0
         assert "need SERVICE_STEWARD" in agent.log()
     assert restart(old, previous, signal.SIGKILL).wait_exit() != 0
     for server in (old, this):

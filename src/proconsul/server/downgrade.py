@@ -12,6 +12,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.blocking import next_change
 from proconsul.state.store import Store
+from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.server")
@@ -33,10 +34,10 @@ async def snapshot_at_first_use(store: Store, raft: RaftNode) -> None:
 
 
 async def snapshot_before_stop(store: Store, raft: RaftNode) -> None:
-    """Takes a snapshot if the data had a guard. It has none if the newer settings were removed since."""
-    if store.tables.needed:
+    """Replaces the log by a snapshot if it may have guards. That has none if no row needs one any more."""
+    if store.tables.needed or GUARDED_COMMANDS in store.tables.index:
         try:
             async with asyncio.timeout(STOP_S):
-                await raft.snapshot()
+                await raft.snapshot(keep_trailing=False)
         except (ProconsulError, TimeoutError) as error:
             log.warning("failed to take a last snapshot, which only a downgrade needs: %r", error)

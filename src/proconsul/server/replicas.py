@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from proconsul.compat.capabilities import Capability
@@ -22,15 +22,11 @@ if TYPE_CHECKING:
     from proconsul.state.store import Store
     from proconsul.wire.raft import RaftPeer
 
-_REPLICATED_BY_HASH = frozenset(
-    {
-        MessageType.ACL_TOKEN_SET,
-        MessageType.ACL_ROLE_SET,
-        MessageType.ACL_POLICY_SET,
-        MessageType.INTENTION,
-    }
-)
-"""An older secondary would copy these rows without a new field, and still take them for current later."""
+_REPLICATED = frozenset({
+    MessageType.ACL_TOKEN_SET, MessageType.ACL_ROLE_SET, MessageType.ACL_POLICY_SET,
+    MessageType.INTENTION, MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS,
+})  # fmt: skip
+"""Secondaries copy these rows. An older one may drop a field, and still take its copy for current later."""
 
 
 class ReplicaTracker:
@@ -82,18 +78,21 @@ class ReplicaTracker:
             found.append(COMMAND_NEEDS[type_])
         if not found:
             return None
-        sets = [self.current()]
-        if (
-            (needs := guarded_needs(found))
-            and type_ in _REPLICATED_BY_HASH
-            and self._identity.is_primary
-        ):
-            others = set(self._router.datacenters()) - {self._identity.datacenter}
-            sets += map(self._router.server_set, sorted(others))
+        sets, needs = [self.current()], guarded_needs(found)
+        is_copied = type_ in _REPLICATED and getattr(request, "op", "") != "delete"
+        if needs and is_copied and self._identity.is_primary:
+            sets += self._our_secondaries()
         for servers in sets:
             if problem := servers.unstorable(found):
                 raise StateError(problem)
         return needs
+
+    def _our_secondaries(self) -> Iterator[ServerSet]:
+        """Yields our servers in other datacenters. No upgrade would give Consul's the capability."""
+        for name in self._router.datacenters():
+            if name != self._identity.datacenter:
+                servers = self._router.servers(name)
+                yield ServerSet(name, [server.replica for server in servers if server.is_proconsul])
 
     def note_report(self, server_id: str, tag: str) -> None:
         """Limits a server to the capabilities that it reports over RPC, since any agent can forge gossip."""

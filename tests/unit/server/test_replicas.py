@@ -1,0 +1,100 @@
+"""Which servers count when a leader checks the capabilities for a command (ADR 35)."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from proconsul.cluster.identity import Identity
+from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
+from proconsul.cluster.server_meta import parse_server
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import THIS_BUILD
+from proconsul.domain.log.guard import encode_guard
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.server.replicas import ReplicaTracker
+from proconsul.state.fsm import Fsm
+from proconsul.util.errors import ProconsulError
+
+LINK = {"Name": "db", "DisableAutoHostRewrite": True}
+WRITE = ConfigEntryRequest(
+    "upsert", "dc1", from_map({"Kind": "terminating-gateway", "Name": "edge", "Services": [LINK]})
+)
+OLDER = {"proconsul": "0.1.0"}
+CURRENT = OLDER | {"caps": THIS_BUILD.capabilities.to_tag()}
+
+
+def server(name: str, tags: dict[str, str], datacenter: str = "dc1") -> Any:
+    common = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2"}
+    return parse_server(name, name, common | tags | {"id": name, "dc": datacenter})
+
+
+class Leader:
+    """s1, with s2 in Raft. `tags` are those of s2, or None if gossip does not know it."""
+
+    def __init__(self, tags: dict[str, str] | None) -> None:
+        peers = SimpleNamespace(
+            servers=[SimpleNamespace(id=name, address=name) for name in ("s1", "s2")]
+        )
+        raft: Any = SimpleNamespace(is_leader=True, configuration=lambda: (peers, 1))
+        self.fsm, self.router = Fsm(), Router("dc1", random.Random(0))
+        known = [] if tags is None else [server("s2", tags)]
+        self.replicas = ReplicaTracker(
+            Identity("s1", "s1", "dc1", "dc1"), raft, self.fsm.store, self.router, lambda _: known
+        )
+
+    def check(self) -> Capability | None:
+        return self.replicas.check_command(MessageType.CONFIG_ENTRY, WRITE)
+
+
+@pytest.mark.parametrize(
+    ("tags", "remedy"),
+    [
+        (OLDER, "upgrade the server s2"),
+        (OLDER | {"caps": "-1"}, "upgrade the server s2"),
+        ({"build": "1.22.0:", "caps": CURRENT["caps"]}, "replace the server s2"),
+        (None, "start the server s2 at s2, which gossip does not know"),
+    ],
+)
+def test_a_refusal_names_the_server(tags: dict[str, str] | None, remedy: str) -> None:
+    with pytest.raises(ProconsulError, match=f"DisableAutoHostRewrite: {remedy}"):
+        Leader(tags).check()
+
+
+def test_unknown_capabilities_of_a_newer_server_are_ignored() -> None:
+    assert Leader(OLDER | {"caps": "f" * 100}).check() == Capability.HOST_REWRITE_OPT_OUT
+
+
+def test_a_tag_does_not_count_if_the_server_itself_reports_less() -> None:
+    leader = Leader(CURRENT)
+    leader.replicas.note_report("s2", "")
+    with pytest.raises(ProconsulError, match="upgrade the server s2"):
+        leader.check()
+
+
+def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
+    leader, command = Leader(None), encode_command(MessageType.CONFIG_ENTRY, WRITE)
+    assert leader.fsm.apply(1, encode_guard(Capability.HOST_REWRITE_OPT_OUT, command)) is True
+    assert leader.check()
+
+
+def test_the_primary_waits_for_our_older_secondaries_but_not_for_consul() -> None:
+    leader = Leader(CURRENT)
+    leader.router.add_server(AREA_WAN, server("theirs", {}, "dc2"))
+    assert leader.check()
+    leader.router.add_server(AREA_WAN, server("far", OLDER, "dc3"))
+    with pytest.raises(ProconsulError, match=r"dc3 has .* upgrade the server far"):
+        leader.check()
+
+
+def test_a_write_is_passed_only_to_a_server_that_can_check_it() -> None:
+    router, old, new = Router("dc1", random.Random(0)), server("old", OLDER), server("new", CURRENT)
+    router.add_area(AREA_LAN, [old, new])
+    router.check_write("dc1", WRITE, via=new)
+    with pytest.raises(ProconsulError, match="upgrade the server old"):
+        router.check_write("dc1", WRITE, via=old)
