@@ -27,7 +27,6 @@ from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.testing.datacenters.world import World
 from tests.e2e.deployments import normal
-from tests.support.blocking import run_blocking
 
 BEAT_S = 0.05
 WAIT_TIMEOUT_S = 10.0
@@ -98,7 +97,7 @@ class Applications(threading.Thread):
 
     @override
     def run(self) -> None:
-        run_blocking(self._run())
+        asyncio.run(self._run())
 
     def close(self) -> None:
         self._stopped.set()

@@ -172,22 +172,18 @@ async def test_nothing_is_lost_and_writes_go_on(
 async def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
     with worlds(WITH_DEFAULTS) as world:
         load = Load(world, random.Random(0))
-
-        async def main() -> tuple[str, float]:
-            clock = asyncio.get_running_loop().time
-            async with load.running():
-                leader = await load.settled()
-                start = clock()
-                if how == "leave":
-                    await load.request(leader, "PUT", "/v1/agent/leave", timeout_s=WAIT_TIMEOUT_S)
-                else:
-                    world.agent(leader).signal(signal.SIGTERM)
-                assert await asyncio.to_thread(world.agent(leader).wait, WAIT_TIMEOUT_S)
-                await load.settled()
-                await asyncio.sleep(CALM_S)
-                return world.agent(leader).log.read_text(), load.longest_gap(start, clock())
-
-        log, gap = await main()
+        clock = asyncio.get_running_loop().time
+        async with load.running():
+            leader = await load.settled()
+            start = clock()
+            if how == "leave":
+                await load.request(leader, "PUT", "/v1/agent/leave", timeout_s=WAIT_TIMEOUT_S)
+            else:
+                world.agent(leader).signal(signal.SIGTERM)
+            assert await asyncio.to_thread(world.agent(leader).wait, WAIT_TIMEOUT_S)
+            await load.settled()
+            await asyncio.sleep(CALM_S)
+            log, gap = world.agent(leader).log.read_text(), load.longest_gap(start, clock())
         print(f"[measured] {how} of the leader: no write for {gap:.3f} s")
         assert "leadership handed over" in log, "nobody has to notice its silence"
         if QUIET_MACHINE:
@@ -204,21 +200,17 @@ async def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(
 ) -> None:
     with worlds(WITH_DEFAULTS) as world:
         load, faults = Load(world, random.Random(0)), Faults(world)
-
-        async def main() -> tuple[list[str], float]:
-            clock = asyncio.get_running_loop().time
-            async with load.running():
-                leader = await load.settled()
-                terms = [await load.term(leader)]
-                follower = next(host for host in world.servers() if host is not leader)
-                faults.inject(Fault.CUT, follower)
-                await asyncio.sleep(25)
-                healing = clock()
-                faults.heal()
-                await asyncio.sleep(PRESENT_S)
-                terms.append(await load.term(await load.settled()))
-                return terms, load.longest_gap(healing, clock())
-
-        terms, gap = await main()
+        clock = asyncio.get_running_loop().time
+        async with load.running():
+            leader = await load.settled()
+            terms = [await load.term(leader)]
+            follower = next(host for host in world.servers() if host is not leader)
+            faults.inject(Fault.CUT, follower)
+            await asyncio.sleep(25)
+            healing = clock()
+            faults.heal()
+            await asyncio.sleep(PRESENT_S)
+            terms.append(await load.term(await load.settled()))
+            terms, gap = terms, load.longest_gap(healing, clock())
         print(f"[measured] return of a follower: no write for {gap:.3f} s")
         assert terms[0] == terms[1], "there was an election"

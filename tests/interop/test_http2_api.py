@@ -30,16 +30,13 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
 
 async def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess) -> None:
     token = [(b"x-consul-token", token_for(agent, 'key "a" { policy = "write" }').encode())]
-
-    async def run() -> list[int]:
-        async with http2_connection(agent.address, 8501) as client:
-            return [
-                (await client.reply(client.begin(method, b"/v1/kv/a", fields))).status
-                for method in (b"PUT", b"GET", b"GET", b"GET")
-                for fields in (token, [])
-            ]
-
-    assert await run() == [200, 403] * 4
+    async with http2_connection(agent.address, 8501) as client:
+        statuses = [
+            (await client.reply(client.begin(method, b"/v1/kv/a", fields))).status
+            for method in (b"PUT", b"GET", b"GET", b"GET")
+            for fields in (token, [])
+        ]
+    assert statuses == [200, 403] * 4
     for outcome in ("success", "denied"):
         until(
             lambda o=outcome: find_events(
@@ -52,14 +49,11 @@ async def test_a_large_snapshot_travels_in_both_directions(agent: AgentProcess) 
     token, value = [(b"x-consul-token", MASTER.encode())], os.urandom(250_000).hex()
     for number in range(8):
         call_json(agent, "PUT", f"/v1/kv/large/{number}", value)
-
-    async def run() -> int:
-        async with http2_connection(agent.address, 8501) as client:
-            saved = await client.get(b"/v1/snapshot", token)
-            await client.reply(client.begin(b"DELETE", b"/v1/kv/large?recurse", token))
-            restore = client.begin(b"PUT", b"/v1/snapshot", token, end=False)
-            await client.send(restore, bytes(saved.body))
-            return (await client.reply(restore)).status
-
-    assert await run() == 200
+    async with http2_connection(agent.address, 8501) as client:
+        saved = await client.get(b"/v1/snapshot", token)
+        await client.reply(client.begin(b"DELETE", b"/v1/kv/large?recurse", token))
+        restore = client.begin(b"PUT", b"/v1/snapshot", token, end=False)
+        await client.send(restore, bytes(saved.body))
+        status = (await client.reply(restore)).status
+    assert status == 200
     until(lambda: call(agent, "GET", "/v1/kv/large/7?raw")[2] == value)

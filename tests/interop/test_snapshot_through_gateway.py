@@ -44,25 +44,6 @@ async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: 
     authority = TestAuthority(tmp_path)
     files, mine = authority.server("s1", "dc2"), authority.server("s1", "dc1")
     agents = Agents(tmp_path)
-
-    async def main(address: str) -> None:
-        tls = TlsConfig(ca_file=mine.ca, cert_file=mine.certificate, key_file=mine.key)
-        connect = GatewayConnect(TlsContexts(tls), GatewayTraffic())
-        gateway = SniGateway({"s1.server.dc2.consul": (address, 8300)})
-        async with asyncio.timeout(60), gateway.listening() as via:
-            dialer, deadline = _Through(connect, via), asyncio.get_running_loop().time() + 30
-            save = SnapshotRequest("dc2", op=SnapshotOp.SAVE)
-            response, result = await call(dialer, THERE, save, nothing(), deadline)
-            archive = b"".join([part async for part in result])
-            assert response.index > 1
-            assert archive[:2] == b"\x1f\x8b"
-            await asyncio.to_thread(server.put, "/v1/kv/goes", "1")
-            restore = SnapshotRequest("dc2", op=SnapshotOp.RESTORE)
-            with pytest.raises(SnapshotFailed, match="unexpected EOF"):
-                await call(dialer, THERE, restore, _bytes(archive[:-8]), deadline)
-            _, rest = await call(dialer, THERE, restore, _bytes(archive), deadline)
-            assert [part async for part in rest] == []
-
     try:
         server = agents.server(
             command,
@@ -79,7 +60,23 @@ async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: 
         )
         ready(server)
         server.put("/v1/kv/kept", "1")
-        await main(server.address)
+        address = server.address
+        tls = TlsConfig(ca_file=mine.ca, cert_file=mine.certificate, key_file=mine.key)
+        connect = GatewayConnect(TlsContexts(tls), GatewayTraffic())
+        gateway = SniGateway({"s1.server.dc2.consul": (address, 8300)})
+        async with asyncio.timeout(60), gateway.listening() as via:
+            dialer, deadline = _Through(connect, via), asyncio.get_running_loop().time() + 30
+            save = SnapshotRequest("dc2", op=SnapshotOp.SAVE)
+            response, result = await call(dialer, THERE, save, nothing(), deadline)
+            archive = b"".join([part async for part in result])
+            assert response.index > 1
+            assert archive[:2] == b"\x1f\x8b"
+            await asyncio.to_thread(server.put, "/v1/kv/goes", "1")
+            restore = SnapshotRequest("dc2", op=SnapshotOp.RESTORE)
+            with pytest.raises(SnapshotFailed, match="unexpected EOF"):
+                await call(dialer, THERE, restore, _bytes(archive[:-8]), deadline)
+            _, rest = await call(dialer, THERE, restore, _bytes(archive), deadline)
+            assert [part async for part in rest] == []
         assert server.request("GET", "/v1/kv/kept")[0] == 200
         assert server.request("GET", "/v1/kv/goes")[0] == 404
     finally:

@@ -75,8 +75,7 @@ async def test_the_same_settings_write_nothing_unless_vault_has_another_root(
     tmp_path: Path,
 ) -> None:
     """Consul #12298. Each write of the roots wakes all agents."""
-
-    async def test(vault: Vault) -> None:
+    with Vault(tmp_path / "vault").running() as vault:
         dc1 = await made_primary()
         for datacenter in (await made_secondary(dc1), dc1):
             settings = vault.ca_config("root", datacenter.datacenter)
@@ -88,9 +87,6 @@ async def test_the_same_settings_write_nothing_unless_vault_has_another_root(
         vault.call("sys/mounts/root", "DELETE")
         await dc1.ca.update_configuration(replace(config, force_without_cross_signing=True))
         assert dc1.ca.active_root().id != root.id
-
-    with Vault(tmp_path / "vault").running() as running:
-        await test(running)
 
 
 def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:

@@ -67,12 +67,9 @@ async def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:
         writer.write(b"HTTP/1.1 302 Found\r\nLocation: " + b"./" * 10_000 + b"\r\n\r\n")
         writer.close()
 
-    async def run() -> None:
+    with pytest.raises(probes.ProbeError, match="the redirect is too long"):
         async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
             await probes.http_probe(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
-
-    with pytest.raises(probes.ProbeError, match="the redirect is too long"):
-        await run()
 
 
 def test_comments_and_heredocs_may_be_long() -> None:

@@ -21,8 +21,6 @@ import zlib
 from collections import defaultdict
 from pathlib import Path
 
-from tests.support.blocking import run_blocking
-
 HERE = Path(__file__).resolve().parent
 
 from proconsul.domain.acl.requests import (  # noqa: E402
@@ -170,4 +168,4 @@ async def capture(path: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        run_blocking(capture(Path(directory)))
+        asyncio.run(capture(Path(directory)))

@@ -12,8 +12,6 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from tests.support.blocking import run_blocking
-
 HERE = Path(__file__).resolve().parent
 
 from tests.current.roles_requests import PROXY, READS, WRITES  # noqa: E402
@@ -77,4 +75,4 @@ async def capture(path: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        run_blocking(capture(Path(directory)))
+        asyncio.run(capture(Path(directory)))

@@ -36,7 +36,7 @@ async def _received(setting: str, **more: object) -> list[str]:
     """The lines that a receiver of this kind gets."""
     stream = setting == "statsite_address"
 
-    async def run() -> bytes:
+    async def receive() -> bytes:
         loop = asyncio.get_running_loop()
         kind = socket.SOCK_STREAM if stream else socket.SOCK_DGRAM
         with socket.socket(socket.AF_INET, kind) as receiver:
@@ -56,7 +56,7 @@ async def _received(setting: str, **more: object) -> list[str]:
                 with connection:
                     return await loop.sock_recv(connection, 2000)
 
-    return (await run()).decode().splitlines()
+    return (await receive()).decode().splitlines()
 
 
 @pytest.mark.parametrize("setting", ["statsd_address", "statsite_address"])

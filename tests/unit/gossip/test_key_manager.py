@@ -120,25 +120,21 @@ async def test_keys_are_kept_once_another_member_understood_them() -> None:
 @pytest.mark.parametrize("newer", [OLD, b"x" * 16], ids=["right", "wrong"])
 async def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newer: bytes) -> None:
     pair = Pair()
-
-    async def test() -> list[bytes]:
-        first, away = pair.pool("a"), pair.pool("away", NEW, newer)
-        try:
-            await first.start()
-            await away.start()
-            host, port = first.local().address
-            if newer == OLD:
-                assert await away.join([f"{host}:{port}"]) == 1
-            else:
-                with pytest.raises(JoinError, match="The gossip keys here differ from theirs"):
-                    await away.join([f"{host}:{port}"])
-            assert away.keyring is not None
-            return away.keyring.keys
-        finally:
-            await first.shutdown()
-            await away.shutdown()
-
-    keys = await test()
+    first, away = pair.pool("a"), pair.pool("away", NEW, newer)
+    try:
+        await first.start()
+        await away.start()
+        host, port = first.local().address
+        if newer == OLD:
+            assert await away.join([f"{host}:{port}"]) == 1
+        else:
+            with pytest.raises(JoinError, match="The gossip keys here differ from theirs"):
+                await away.join([f"{host}:{port}"])
+        assert away.keyring is not None
+        keys = away.keyring.keys
+    finally:
+        await first.shutdown()
+        await away.shutdown()
     assert keys == [OLD if newer == OLD else NEW]
     assert pair.kept.get("away") == ([OLD] if newer == OLD else None)
 

@@ -51,18 +51,16 @@ async def proxied(
     async def permissions(_token: str) -> Any:
         return authorizer([parse_rules(rules)], default_allow=False)
 
-    async def run() -> Response:
-        async with await asyncio.start_server(backend, "127.0.0.1", 0) as server:
-            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/base/"
-            settings = configured(f'base_url = "{url}" {CREDENTIALS} {more}', provider).ui_metrics
-            api, agent = make(ui_enabled=True, ui_metrics=settings)
-            agent.access = SimpleNamespace(authorizer=permissions)
-            private = dict.fromkeys(("x_consul_token", "authorization", "cookie"), "private")
-            return await send_request(
-                api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private
-            )
-
-    return await run(), received
+    async with await asyncio.start_server(backend, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/base/"
+        settings = configured(f'base_url = "{url}" {CREDENTIALS} {more}', provider).ui_metrics
+        api, agent = make(ui_enabled=True, ui_metrics=settings)
+        agent.access = SimpleNamespace(authorizer=permissions)
+        private = dict.fromkeys(("x_consul_token", "authorization", "cookie"), "private")
+        response = await send_request(
+            api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private
+        )
+    return response, received
 
 
 async def test_only_the_query_and_the_configured_headers_reach_the_backend() -> None:

@@ -356,16 +356,13 @@ async def test_no_more_requests_are_handled_once_a_response_cannot_be_written() 
 async def test_the_largest_configuration_can_be_received_together_with_its_snapshot() -> None:
     configuration = bytes(_CONFIGURATION_BYTES_MAX)
     request = InstallSnapshotRequest(1, b"a:1", 9, 1, configuration, 1, size=1 << 20)
-
-    async def run() -> RaftRequest | None:
-        leader, stream = memory_pair()
-        sending = asyncio.create_task(leader.write(encode_request(request) + bytes(1 << 20)))
-        try:
-            return await Connection(stream).request(60)
-        finally:
-            sending.cancel()
-
-    assert await run() == request
+    leader, stream = memory_pair()
+    sending = asyncio.create_task(leader.write(encode_request(request) + bytes(1 << 20)))
+    try:
+        received = await Connection(stream).request(60)
+    finally:
+        sending.cancel()
+    assert received == request
 
 
 @pytest.mark.parametrize("size", [1, 7, 40, 1000])

@@ -483,13 +483,10 @@ async def test_calls_to_other_datacenters_end() -> None:
         datacenter="dc2", key="a", min_query_index=5, max_query_time_ns=60 * 10**9
     )
     for request, at_most in ((THERE, cross_dc.CALL_S), (query, 60 * 17 / 16 + cross_dc.CALL_S)):
-
-        async def main(request: kv.KeyRequest = request) -> float:
-            started = asyncio.get_running_loop().time()
-            await new_forwarder(server).call(methods.KVS_GET, request)
-            return server.deadlines[-1] - started
-
-        assert at_most <= await main() < at_most + 5
+        started = asyncio.get_running_loop().time()
+        await new_forwarder(server).call(methods.KVS_GET, request)
+        timeout_s = server.deadlines[-1] - started
+        assert at_most <= timeout_s < at_most + 5
 
 
 async def test_federation_states_are_written_in_the_primary() -> None:

@@ -75,42 +75,38 @@ async def test_small_writes_continue_a_few_at_a_time() -> None:
 
 @pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
 async def test_dns_questions_continue_a_few_at_a_time(kind: socket.SocketKind) -> None:
-    async def scenario() -> int:
-        gate = Gate()
-        listener = DnsListener(lambda *_: gate.work())
-        port = await listener.listen("127.0.0.1", 0)
-        askers = [socket.socket(socket.AF_INET, kind) for _ in range(TASKS)]
-        try:
-            for asker in askers:
-                asker.connect(("127.0.0.1", port))
-                asker.send(b"\x00\x0c" + bytes(12))
-            return await gate.most_per_iteration()
-        finally:
-            await listener.aclose()
-            for asker in askers:
-                asker.close()
-
-    assert await scenario() <= 10
+    gate = Gate()
+    listener = DnsListener(lambda *_: gate.work())
+    port = await listener.listen("127.0.0.1", 0)
+    askers = [socket.socket(socket.AF_INET, kind) for _ in range(TASKS)]
+    try:
+        for asker in askers:
+            asker.connect(("127.0.0.1", port))
+            asker.send(b"\x00\x0c" + bytes(12))
+        most = await gate.most_per_iteration()
+    finally:
+        await listener.aclose()
+        for asker in askers:
+            asker.close()
+    assert most <= 10
 
 
 async def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
-    async def scenario() -> int:
-        gate, everything = Gate(), AllowAll()
+    gate, everything = Gate(), AllowAll()
 
-        async def resolve_token(_token: str) -> AllowAll:
-            return everything
+    async def resolve_token(_token: str) -> AllowAll:
+        return everything
 
-        async def rpc(_method: Method, request: Any) -> IndexedCheckServiceNodes:
-            if request.min_query_index == 1:
-                await gate.work()
-            elif request.min_query_index:
-                await asyncio.Event().wait()
-            return IndexedCheckServiceNodes(index=request.min_query_index + 1)
+    async def rpc(_method: Method, request: Any) -> IndexedCheckServiceNodes:
+        if request.min_query_index == 1:
+            await gate.work()
+        elif request.min_query_index:
+            await asyncio.Event().wait()
+        return IndexedCheckServiceNodes(index=request.min_query_index + 1)
 
-        async with TaskScope("test") as scope:
-            cache = Cache(rpc, scope, random.Random(1), Metrics(), CacheOptions(), resolve_token)
-            for number in range(TASKS):
-                await cache.get(HEALTH_SERVICES, ServiceSpecificRequest(service_name=f"s{number}"))
-            return await gate.most_per_iteration()
-
-    assert await scenario() <= 10
+    async with TaskScope("test") as scope:
+        cache = Cache(rpc, scope, random.Random(1), Metrics(), CacheOptions(), resolve_token)
+        for number in range(TASKS):
+            await cache.get(HEALTH_SERVICES, ServiceSpecificRequest(service_name=f"s{number}"))
+        most = await gate.most_per_iteration()
+    assert most <= 10

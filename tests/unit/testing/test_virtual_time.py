@@ -31,8 +31,6 @@ async def test_work_that_holds_the_loop_lets_no_timer_fire_early() -> None:
 
 
 async def test_no_time_passes_while_a_thread_works() -> None:
-    async def main() -> str:
-        async with asyncio.timeout(0.001):
-            return await asyncio.to_thread(lambda: time.sleep(0.05) or "read")
-
-    assert await main() == "read"
+    async with asyncio.timeout(0.001):
+        result = await asyncio.to_thread(lambda: time.sleep(0.05) or "read")
+    assert result == "read"

@@ -109,13 +109,10 @@ GOOD = {CREATE: (201, {"Id": "e1"}), START: (200, b"hello"), INSPECT: (200, {"Ex
 async def in_container(responses: dict[str, tuple[int, Any]]) -> tuple[Any, Engine]:
     engine = Engine(responses)
     socket = f"/tmp/proconsul-docker-{os.getpid()}.sock"  # a path that is short enough
-
-    async def run() -> Any:
-        async with await asyncio.start_unix_server(engine.serve, socket):
-            return await run_in_container(DockerHost(socket), "a/b", ["true", "x"], 3)
-
     try:
-        return await run(), engine
+        async with await asyncio.start_unix_server(engine.serve, socket):
+            result = await run_in_container(DockerHost(socket), "a/b", ["true", "x"], 3)
+        return result, engine
     finally:
         Path(socket).unlink(missing_ok=True)
 

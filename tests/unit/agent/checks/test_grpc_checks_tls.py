@@ -44,7 +44,8 @@ async def test_a_site_needs_a_trusted_ca_unless_verification_is_skipped(tmp_path
 
 
 async def test_a_silent_port_occupies_no_thread_of_the_agent() -> None:
-    async def run(port: int) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        port = silent.getsockname()[1]
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         with pytest.raises(ProbeError, match="DeadlineExceeded"):
             await probe(f"127.0.0.1:{port}", 0.05, await tls_context(True, "h2"))
@@ -52,6 +53,3 @@ async def test_a_silent_port_occupies_no_thread_of_the_agent() -> None:
             await asyncio.wait_for(asyncio.to_thread(int), 10)
         finally:
             silent.close()
-
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        await run(silent.getsockname()[1])

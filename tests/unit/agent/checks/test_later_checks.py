@@ -103,17 +103,15 @@ async def test_udp_passes_when_something_listens(responds: bool) -> None:
             if responds:
                 self.transport.sendto(b"!", addr)  # type: ignore[attr-defined]
 
-    async def run() -> str:
-        loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_datagram_endpoint(Echo, ("127.0.0.1", 0))
-        port = transport.get_extra_info("sockname")[1]
-        spec = check_spec("c", udp=f"127.0.0.1:{port}", timeout_s=5 if responds else 0.05)
-        try:
-            return (await Probes().probe(spec))[0]
-        finally:
-            transport.close()
-
-    assert await run() == PASSING
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_datagram_endpoint(Echo, ("127.0.0.1", 0))
+    port = transport.get_extra_info("sockname")[1]
+    spec = check_spec("c", udp=f"127.0.0.1:{port}", timeout_s=5 if responds else 0.05)
+    try:
+        status = (await Probes().probe(spec))[0]
+    finally:
+        transport.close()
+    assert status == PASSING
 
 
 async def test_udp_is_critical_when_the_port_is_closed() -> None:

@@ -57,11 +57,9 @@ async def _probe(
         writer.write(respond(requests[-1]))
         writer.write_eof()
 
-    async def run() -> ClientResponse:
-        async with _serving(serve) as (host, port):
-            return await http_probe(f"http://{host}:{port}{path}", **options)  # type: ignore[arg-type]
-
-    return await run(), requests
+    async with _serving(serve) as (host, port):
+        response = await http_probe(f"http://{host}:{port}{path}", **options)  # type: ignore[arg-type]
+    return response, requests
 
 
 async def test_request_and_response() -> None:
@@ -118,14 +116,14 @@ async def test_the_password_of_a_url_is_sent_but_not_shown() -> None:
             writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
         writer.write_eof()
 
-    async def run(user: str) -> tuple[str, str]:
+    async def probe_as(user: str) -> tuple[str, str]:
         async with _serving(guarded) as (host, port):
             return await Probes().probe(
                 CheckSpec("a", CheckType(http=f"http://{user}:secret@{host}:{port}"))
             )
 
     for user, expected in (("user", "passing"), ("other", "critical")):
-        status, output = await run(user)
+        status, output = await probe_as(user)
         assert status == expected
         assert f"http://{user}:<hidden>@" in output
 

@@ -184,16 +184,14 @@ async def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_mean
     async def deleted(_token: str) -> Authorizer:
         raise AclNotFoundError
 
-    async def scenario() -> Response:
-        agent.events = UserEvents("n1", list, None)
-        waiting = asyncio.ensure_future(send_request(api, "GET", "/v1/event/list?index=1"))
-        await asyncio.sleep(0)
-        agent.authorizer = deleted  # type: ignore[method-assign]
-        agent.hear("secret", 0)
-        async with asyncio.timeout(30):
-            return await waiting
-
-    assert (await scenario()).status == 403
+    agent.events = UserEvents("n1", list, None)
+    waiting = asyncio.ensure_future(send_request(api, "GET", "/v1/event/list?index=1"))
+    await asyncio.sleep(0)
+    agent.authorizer = deleted  # type: ignore[method-assign]
+    agent.hear("secret", 0)
+    async with asyncio.timeout(30):
+        response = await waiting
+    assert response.status == 403
 
 
 def test_reads_spare_the_log_and_writes_do_not() -> None:

@@ -48,24 +48,21 @@ async def test_the_limits_of_a_mesh_gateway_apply_to_services_but_not_to_servers
     defaults = ConfigEntryResponse(entry=entry("service-defaults", "gw", UpstreamConfig=central))
     gateway = c.NodeService(c.MESH_GATEWAY, "gw", "gw", port=443, meta={c.META_WAN_FEDERATION: "1"})
     remote = {"dc2": [c.CheckServiceNode(c.Node(address="10.2.0.1"), gateway)]}
-
-    async def run() -> ResourceSet:
-        async with running_agent() as agent:
-            agent.servers.set(f"{methods.CONFIG_ENTRY_GET} gw", defaults)
-            agent.servers.set(
-                methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=[sidecar_row("db", "10.0.0.2")])
-            )
-            agent.servers.set(
-                methods.FEDERATION_STATE_LIST_MESH_GATEWAYS,
-                c.DatacenterIndexedCheckServiceNodes(datacenter_nodes=remote),
-            )
-            seen = agent.serve(gateway)
-            await until(lambda: bool(seen))
-            return seen[0]
-
+    async with running_agent() as agent:
+        agent.servers.set(f"{methods.CONFIG_ENTRY_GET} gw", defaults)
+        agent.servers.set(
+            methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=[sidecar_row("db", "10.0.0.2")])
+        )
+        agent.servers.set(
+            methods.FEDERATION_STATE_LIST_MESH_GATEWAYS,
+            c.DatacenterIndexedCheckServiceNodes(datacenter_nodes=remote),
+        )
+        seen = agent.serve(gateway)
+        await until(lambda: bool(seen))
+        resources = seen[0]
     assert {
         (name.partition(".")[0], cluster.circuit_breakers.thresholds[0].max_connections.value)
-        for name, cluster in clusters_of(await run()).items()
+        for name, cluster in clusters_of(resources).items()
     } == {("db", 7), ("dc2", 7), ("server", CONNECTIONS_MAX)}
 
 
@@ -78,14 +75,11 @@ async def test_an_application_gets_its_own_protocol_and_an_exposed_path_may_have
         config={"protocol": "http2"},
         expose=c.ExposeConfig(paths=[probe]),
     )
-
-    async def run() -> ResourceSet:
-        async with running_agent() as agent:
-            seen = agent.serve(c.NodeService(c.CONNECT_PROXY, "p", "p", port=21000, proxy=proxy))
-            await until(lambda: bool(seen))
-            return seen[0]
-
-    clusters = clusters_of(await run())
+    async with running_agent() as agent:
+        seen = agent.serve(c.NodeService(c.CONNECT_PROXY, "p", "p", port=21000, proxy=proxy))
+        await until(lambda: bool(seen))
+        resources = seen[0]
+    clusters = clusters_of(resources)
     (packed,) = clusters["local_app"].typed_extension_protocol_options.values()
     assert HttpProtocolOptions.FromString(packed.value).HasField("explicit_http_config")
     assert not clusters["exposed_cluster_80"].typed_extension_protocol_options

@@ -119,12 +119,9 @@ async def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path)
     )
     assert ports.grpc().minimum_version > ports.https().minimum_version
     assert len(ports.grpc().get_ciphers()) < len(ports.https().get_ciphers())
-
-    async def main(port: int) -> None:
-        async with _serving(ports, ("127.0.0.1", port)):
-            assert await _names(port, own.ca) == ["grpc"]
-
-    await main(free_port())
+    port = free_port()
+    async with _serving(ports, ("127.0.0.1", port)):
+        assert await _names(port, own.ca) == ["grpc"]
 
 
 async def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:

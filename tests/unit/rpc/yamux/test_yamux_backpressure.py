@@ -14,7 +14,7 @@ STREAMS, RESPONSE = 200, bytes(range(256)) * 1200
 
 
 async def test_a_slow_reader_gets_all_responses_and_a_short_one_overtakes_them() -> None:
-    async def main(stack: AsyncExitStack) -> None:
+    async with AsyncExitStack() as stack, asyncio.timeout(60):
         accepted, sessions = list[YamuxStream](), list[YamuxSession]()
 
         async def serve(stream: tcp.TcpStream) -> None:
@@ -42,6 +42,3 @@ async def test_a_slow_reader_gets_all_responses_and_a_short_one_overtakes_them()
         assert connection.bytes_received < STREAMS * len(RESPONSE) / 4
         for stream in long:
             assert await stream.read_exactly(len(RESPONSE)) == RESPONSE
-
-    async with AsyncExitStack() as stack, asyncio.timeout(60):
-        await main(stack)

@@ -1,0 +1,62 @@
+"""The tests follow their conventions: the plugin runs their coroutines, and they use standard terms."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from functools import cache
+from pathlib import Path
+
+import pytest
+import uvloop
+
+from proconsul.testing.virtual_time import VirtualTimeLoop
+
+TESTS = Path(__file__).parents[1]
+OWN_LOOPS = {
+    "blocking.py": "synchronous helpers share it",
+    "migration_load.py": "the load runs in a thread",
+    "rpc_capture.py": "it is a program",
+    "rpc_capture_current.py": "it is a program",
+    "test_fuzz_wake_ups.py": "the steps of Hypothesis's state machines are synchronous",
+}
+"""The files that may start an event loop, with the reason."""
+STRINGS_AND_COMMENTS = re.compile(r'""".*?"""|"(?:\\.|[^"\\\n])*"|\'[^\'\n]*\'|#[^\n]*', re.DOTALL)
+
+
+@cache
+def _code() -> dict[Path, str]:
+    return {path: STRINGS_AND_COMMENTS.sub("''", path.read_text()) for path in TESTS.rglob("*.py")}
+
+
+def _files_with(pattern: str) -> set[str]:
+    return {path.name for path, code in _code().items() if re.search(pattern, code)}
+
+
+def test_only_the_plugin_starts_event_loops() -> None:
+    found = _files_with(r"(asyncio|uvloop)\.(run|Runner)\b|\.run_until_complete")
+    assert not found - OWN_LOOPS.keys(), "make the test an `async def`"
+
+
+def test_only_helpers_block_on_a_coroutine() -> None:
+    found = _files_with(r"def test_.*\n(?:[ )].*\n|\n)*? .*\brun_blocking\(")
+    assert not found, "make the test an `async def`, and await the call"
+
+
+def test_names_use_standard_terms() -> None:
+    in_test_names = r"def test\w*_(rights|patience|mends?|vetting|whoever|under_way)[_(]"
+    variables = r" (may|it|rights|patience)( = |: )"
+    assert not _files_with(f"{in_test_names}|{variables}"), "see the glossary of the architecture"
+
+
+async def test_the_default_loop_is_that_of_production() -> None:
+    assert isinstance(asyncio.get_running_loop(), uvloop.Loop)
+
+
+@pytest.mark.virtual_time(deadline_s=5)
+async def test_a_test_is_cancelled_at_its_deadline() -> None:
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, VirtualTimeLoop)
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.sleep(60)
+    assert loop.time() == 5
