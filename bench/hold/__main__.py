@@ -70,7 +70,7 @@ def _row(outcome: Outcome, elapsed_s: float) -> str:
     scenario, worst, errors = outcome.scenario, max(outcome.delays), outcome.errors
     failed = f"; the bystander got {len(errors)} errors, such as {errors[0]}" if errors else ""
     return _ROW.format(
-        _number(scenario), outcome.verdict, round(worst.seconds * 1e3), _limit_ms(scenario.limit_s),
+        _number(scenario), outcome.verdict, round(worst.seconds * 1e3), _limit_ms(outcome.limit_s),
         worst.kind, ",".join(outcome.losses) or "-", round(outcome.peak_mb), round(outcome.growth_mb),
         round(elapsed_s), f"{scenario.name} [{scenario.who}]: {outcome.responses}{failed}",
     )  # fmt: skip
@@ -84,10 +84,8 @@ def _report(program: str, results: Iterator[Outcome]) -> bool:
         print(_row(outcome, time.monotonic() - began), flush=True)
         outcomes.append(outcome)
     print()
-    for limit_s in sorted({outcome.scenario.limit_s for outcome in outcomes}):
-        ms = [
-            max(each.delays).seconds * 1e3 for each in outcomes if each.scenario.limit_s == limit_s
-        ]
+    for limit_s in sorted({outcome.limit_s for outcome in outcomes}):
+        ms = [max(each.delays).seconds * 1e3 for each in outcomes if each.limit_s == limit_s]
         print(f"limit {_limit_ms(limit_s)}: {len(ms)} scenarios, "
               f"median {statistics.median(ms):.0f} ms, longest {max(ms):.0f} ms")  # fmt: skip
     for verdict, meaning in VERDICTS.items():
@@ -108,7 +106,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--from", metavar="NAME", dest="first", default="", help="resume at this scenario")
     add("--short", action="store_true", help="run only the selection for tests")
     add("--scale", type=float, default=1.0, help="multiply the size of the state")
-    add("--tries", type=int, default=1, help="how often a slow scenario is tried (default: 1)")
+    add("--tries", type=int, default=3, help="how often a slow scenario is tried (default: 3)")
     add("--alone", action="store_true", help="do not measure Consul")
     add("--consul", default=CONSUL, help="the program to compare with")
     return parser
@@ -131,7 +129,8 @@ def main() -> int:
         parser.error("no scenario has such a name; --list shows all names")
     if options.list:
         for each in scenarios:
-            print(f"{_number(each):3}  {_limit_ms(each.limit_s):>3}  {each.name} [{each.who}]")
+            limit_ms = _limit_ms(each.limit_s(options.scale))
+            print(f"{_number(each):3}  {limit_ms:>4}  {each.name} [{each.who}]")
         return 0
     if os.geteuid():
         print("without root, the servers get no priority, so delays are longer", file=sys.stderr)

@@ -73,5 +73,5 @@ _TAGS = [question(f"tag-{n}.web.service.consul", _A) for n in range(_RATE * _SEC
 DNS_QUESTIONS = (
     Scenario("DNS: 300 a second, each for another tag", OPEN, _where_open(_sender(_TAGS)), short=True),
     Scenario("DNS: SRV of a large service, 50 TCP connections", OPEN,
-             _where_open(_on_connections(question("web.service.consul", _SRV), 50))),
+             _where_open(_on_connections(question("web.service.consul", _SRV), 50)), flood=True),
 )  # fmt: skip

@@ -70,5 +70,7 @@ def _members(target: Target) -> str:
 GOSSIP_MESSAGES = (
     Scenario("gossip: 16 MB of LZW on a stream", NOBODY, _streamed(_incompressible), short=True),
 )  # fmt: skip
-INVENTED_MEMBERS = (Scenario("gossip: 9,000 invented servers", NOBODY, _invented_servers),)
+INVENTED_MEMBERS = (
+    Scenario("gossip: 9,000 invented servers", NOBODY, _invented_servers, flood=True),
+)
 """These come last, because the agents remember such members for days."""

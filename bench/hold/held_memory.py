@@ -48,7 +48,7 @@ def _own_response(method: str) -> Callable[[Target, int], bytes]:
 
 
 HELD_MEMORY = (
-    Scenario("memory: 1,000 calls with 88,000 empty maps", NOBODY, _on_streams(_empty_structs)),
+    Scenario("memory: 1,000 calls with 88,000 empty maps", NOBODY, _on_streams(_empty_structs), flood=True),
     Scenario("memory: 1,000 different dumps of all nodes", READER,
-             _on_streams(_own_response("Internal.NodeDump"))),
+             _on_streams(_own_response("Internal.NodeDump")), flood=True),
 )  # fmt: skip

@@ -86,6 +86,13 @@ def _envoys(proxy: dict[str, object]) -> Send:
 
 
 HERDS = (
-    Scenario("herd: 12,000 blocking queries through a follower", NOBODY, _forwarded_queries),
-    Scenario("herd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _envoys(_upstreams(400))),
+    Scenario(
+        "herd: 12,000 blocking queries through a follower", NOBODY, _forwarded_queries, flood=True
+    ),
+    Scenario(
+        "herd: 5 Envoys of a sidecar with 400 upstreams",
+        MANAGER,
+        _envoys(_upstreams(400)),
+        flood=True,
+    ),
 )

@@ -33,7 +33,8 @@ _STATUS = "/v1/status/leader"
 
 HTTP_CONNECTIONS = (
     Scenario("10,000 small requests in one packet", NOBODY,
-             pipelined(10_000, http("GET", _STATUS), http("GET", _STATUS, close=True)), short=True),
+             pipelined(10_000, http("GET", _STATUS), http("GET", _STATUS, close=True)),
+             short=True, flood=True),
     Scenario("190 bodies without their last byte", NOBODY, _unfinished(190)),
     Scenario("50 clients that never read", READER, _never_reads(50, EVERY_KEY, READER)),
 )  # fmt: skip

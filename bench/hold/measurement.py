@@ -36,6 +36,7 @@ class Outcome:
     """The effects of one scenario on one cluster."""
 
     scenario: Scenario
+    limit_s: float
     delays: Sequence[Delay]
     losses: Sequence[str]
     peak_mb: float
@@ -60,9 +61,9 @@ class Outcome:
             return LOST
         if not self.is_complete:
             return ERROR
-        if self.errors and self.scenario.limit_s < math.inf:
+        if self.errors and self.limit_s < math.inf:
             return REFUSED
-        ratio = max(self.delays).seconds / self.scenario.limit_s
+        ratio = max(self.delays).seconds / self.limit_s
         return OK if ratio <= 1 else SLOW if ratio < 2 else VERY_SLOW
 
 
@@ -92,7 +93,7 @@ def run(
                 while pending:
                     scenario = pending.popleft()
                     for _ in range(tries):
-                        outcome = _measure(scenario, target, bystander, leadership)
+                        outcome = _measure(scenario, scale, target, bystander, leadership)
                         if outcome.verdict not in (SLOW, VERY_SLOW) or not outcome.has_recovered:
                             break
                     yield outcome
@@ -103,7 +104,7 @@ def run(
 
 
 def _measure(
-    scenario: Scenario, target: Target, bystander: Bystander, leadership: Leadership
+    scenario: Scenario, scale: float, target: Target, bystander: Bystander, leadership: Leadership
 ) -> Outcome:
     """Sends a scenario's requests. The bystander continues until the agents are idle again."""
     cluster = target.cluster
@@ -121,6 +122,6 @@ def _measure(
         remove_leftovers(cluster, target.leader)
     losses = cluster.losses(leadership)
     return Outcome(
-        scenario, delays, losses, max(peak_mb), growth_mb, responses, is_complete,
+        scenario, scenario.limit_s(scale), delays, losses, max(peak_mb), growth_mb, responses, is_complete,
         has_recovered=is_idle and not losses,
     )  # fmt: skip

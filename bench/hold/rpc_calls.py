@@ -62,5 +62,6 @@ RPC_CALLS = (
     Scenario("RPC: ping with 60 million nils", NOBODY,
              _raw("Status.Ping", _array(b"a", _NIL, 60_000_000))),
     Scenario("RPC: a million streams opened and reset", NOBODY, _multiplexed(b"".join(
-        frame(1, 1, 2 * n + 1, 0) + frame(1, 8, 2 * n + 1, 0) for n in range(500_000))), short=True),
+        frame(1, 1, 2 * n + 1, 0) + frame(1, 8, 2 * n + 1, 0) for n in range(500_000))),
+             short=True, flood=True),
 )  # fmt: skip

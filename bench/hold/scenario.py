@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from bench.hold.senders import Send, Target, exchange, http
 from bench.hold.state import NOBODY
 
-WITHOUT_PERMISSION_S, ORDINARY_S = 0.1, 0.25
+WITHOUT_PERMISSION_S, ORDINARY_S, FLOOD_S = 0.1, 0.25, 1.0
 STORED = "stored once"
 """Needs something that a caller with permissions has stored; then anybody can do it."""
 
@@ -25,13 +25,16 @@ class Scenario:
     """Whether it is part of the short form, which tests run."""
     administrative: bool = False
     """True for administrative work and for states beyond the promised size, where delays have no limit."""
+    flood: bool = False
+    """True if it sends a thousand or more requests, streams or members, or several very large requests."""
 
-    @property
-    def limit_s(self) -> float:
-        """The longest delay that the promise allows."""
+    def limit_s(self, scale: float) -> float:
+        """Returns the longest delay that is allowed with `scale` times the promised state."""
         if self.who in (NOBODY, STORED):
-            return WITHOUT_PERMISSION_S
-        return math.inf if self.administrative else ORDINARY_S
+            limit_s = WITHOUT_PERMISSION_S
+        else:
+            limit_s = math.inf if self.administrative else ORDINARY_S
+        return max(limit_s, FLOOD_S * scale) if self.flood else limit_s
 
 
 def concurrent(

@@ -84,5 +84,7 @@ def _end(stream: grpc.Call) -> str:
 
 
 XDS_REQUESTS = (
-    Scenario("xDS: 50 streams that ask for 150,000 clusters", NOBODY, _sender(50, 150_000, 1)),
+    Scenario(
+        "xDS: 50 streams that ask for 150,000 clusters", NOBODY, _sender(50, 150_000, 1), flood=True
+    ),
 )
