@@ -166,14 +166,14 @@ def status_command(world: World, host: Host, *flags: str) -> tuple[int, str]:
     return command(world, host, "federation", "status", *flags)
 
 
-def status_shows(world: World, host: Host, code: int, *words: str) -> None:
+def status_shows(world: World, host: Host, code: int, *phrases: str) -> None:
     """Waits until `federation status` ends with this exit status and prints these messages."""
     flags = [f"-token={world.spec.acl.master}"] if world.spec.acl else []
 
     def status_is_right() -> None:
         found, text = status_command(world, host, *flags)
         assert found == code, text
-        assert all(word in text for word in words), text
+        assert all(phrase in text for phrase in phrases), text
 
     settles(status_is_right)
 
@@ -186,10 +186,10 @@ def failing_row(world: World, host: Host, datacenter: str) -> dict[str, Any]:
     return status_row(json.loads(text), datacenter)
 
 
-def command(world: World, host: Host, *words: str) -> tuple[int, str]:
+def command(world: World, host: Host, *arguments: str) -> tuple[int, str]:
     """Exit status and output of a command against the host's agent."""
     done = subprocess.run(
-        [*world.programs.proconsul(), *words],
+        [*world.programs.proconsul(), *arguments],
         capture_output=True,
         text=True,
         timeout=WAIT_TIMEOUT_S,

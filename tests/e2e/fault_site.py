@@ -91,13 +91,13 @@ class Site:
             *flags,
         )
 
-    def start_proxy(self, host: Host, *words: str) -> None:
+    def start_proxy(self, host: Host, *arguments: str) -> None:
         """Replaces the machine's Envoy."""
         self.proxies[host.name].kill()
         programs = self.world.programs
         path = f"{Path(find_envoy(programs.envoy)).parent}:{os.environ['PATH']}"
         env = {"CONSUL_HTTP_TOKEN": self.tokens[host.name], "PATH": path}
-        argv = [*programs.proconsul(), *words, "--", "--concurrency", "1", "-l", "warning"]
+        argv = [*programs.proconsul(), *arguments, "--", "--concurrency", "1", "-l", "warning"]
         self.proxies[host.name] = self.world.run(host, "proxy", argv, env)
 
     def restart_agent(self, host: Host) -> None:
@@ -162,8 +162,10 @@ class Operator:
         self._hosts = [host]
         found = [match[0] for match in re.finditer("|".join(self._steps), text)]
         assert found, f"nothing to do in: {remedy}"
-        for words in found:
-            match = next(filter(None, (re.fullmatch(pattern, words) for pattern in self._steps)))
+        for arguments in found:
+            match = next(
+                filter(None, (re.fullmatch(pattern, arguments) for pattern in self._steps))
+            )
             self._steps[match.re.pattern](*match.groups())
 
     def _log_in(self, nodes: str) -> None:

@@ -262,14 +262,14 @@ def _check(
                 site.services[here],
                 site.services[there],
             )
-            asking = f"mesh/why?source={source.name}&destination={target.name}&dc={here}"
+            why_path = f"mesh/why?source={source.name}&destination={target.name}&dc={here}"
             testing = f"federation/test?from=service:{source.name}&to=service:{target.name}"
             for host, path, wanted, call in (
                 (server, "federation-status", status[side], ""),
                 (server, "federation/matrix", status[side], ""),
-                (source.host, asking, why[side], here),
+                (source.host, why_path, why[side], here),
                 (source.host, testing, why[side], here),
-                (target.host, asking, OK if status == why == (OK, OK) else ANY, here),
+                (target.host, why_path, OK if status == why == (OK, OK) else ANY, here),
             ):
                 views.append(
                     (host.name, path, wanted, call, pool.submit(_findings, site, host, path))
@@ -297,11 +297,11 @@ def all_works(site: Site) -> None:
     settles(lambda: _check(site, (OK, OK), (OK, OK), dict.fromkeys(OTHER, True)))
 
 
-def _check_warning(site: Site, datacenter: str, words: str) -> None:
+def _check_warning(site: Site, datacenter: str, phrase: str) -> None:
     api = site.world.api(site.world.servers(datacenter)[0], 30.0)
     rows = api.get("/v1/internal/federation-status")["Datacenters"]
     found = "".join(warning["Reason"] for row in rows for warning in row["Warnings"])
-    assert words in found if words else not found, rows
+    assert phrase in found if phrase else not found, rows
 
 
 def prove(site: Site, fault: Fault) -> None:

@@ -51,11 +51,11 @@ def test_one_secondary_distinguishes_dead_servers_of_another_from_a_dead_gateway
         status_shows(world, here, 1, "(remote-gateway-unreachable)", "on dc3-g1")
 
 
-def _says(site: Site, source: str, *words: str) -> None:
+def _says(site: Site, source: str, *phrases: str) -> None:
     @settles
     def the_messages_are_printed() -> None:
         done = site.run(site.world.host("dc1-c1"), f"proconsul mesh why {source} api")
-        assert all(word in done.stdout for word in words), done.stdout
+        assert all(word in done.stdout for word in phrases), done.stdout
 
 
 def test_the_firewall_stops_a_sidecar_that_dials_the_remote_gateway(site: Site) -> None:

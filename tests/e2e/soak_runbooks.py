@@ -210,7 +210,7 @@ def test_a_refused_renewal_and_an_expired_root_of_the_mesh(machines: list[Machin
     _until_succeeds(client, steps["verify"])
 
 
-def test_what_the_security_model_says_of_a_gateways_machine(machines: list[Machine]) -> None:
+def test_the_security_model_is_right_about_a_gateways_machine(machines: list[Machine]) -> None:
     machine = machines[0]
     _set_up(machine, "-role server -role gateway")
     token = machine.types("cat /etc/proconsul/tokens/gateway")

@@ -47,13 +47,13 @@ def _restart_with(world: World, token: str) -> None:
     world.start_agent(server)
 
 
-def _denied(world: World, *words: str) -> dict[str, Any]:
+def _denied(world: World, *phrases: str) -> dict[str, Any]:
     """The row of dc1 as the secondary's server sees it, once it tells of all these messages."""
     row = failing_row(world, world.host("dc2-s1"), "dc1")
     if row.get("Hop") != "ACL" or row["Cause"] != "acl":
         raise Missing(f"{row.get('Hop')}: {row.get('Cause')}: {row.get('Reason')}")
     reported = f"{row['Reason']} | {row['Remedy']}"
-    if missing := [word for word in words if word not in reported]:
+    if missing := [word for word in phrases if word not in reported]:
         raise Missing(f"{missing} in {reported}")
     print(f"[reason] {reported}")
     return row

@@ -61,7 +61,7 @@ def _pair(world: World, what: str) -> certs.KeyPair:
 
 
 @pytest.mark.parametrize(
-    ("what", "cause", "words"),
+    ("what", "cause", "phrase"),
     [
         ("wrong CA", "certificate-of-unknown-authority", "ca_file"),
         ("wrong SAN", "certificate-lacks-name", "server.dc7.consul"),
@@ -70,7 +70,7 @@ def _pair(world: World, what: str) -> certs.KeyPair:
         ("no -node", "certificate-lacks-name", "dc2-s1.server.dc2.consul"),
     ],
 )
-def test_refused_with_the_reason(world: World, what: str, cause: str, words: str) -> None:
+def test_refused_with_the_reason(world: World, what: str, cause: str, phrase: str) -> None:
     here, there = world.host("dc1-s1"), world.host("dc2-s1")
     world.agent(there).kill()
     world.pki.replace(there, _pair(world, what))
@@ -83,7 +83,7 @@ def test_refused_with_the_reason(world: World, what: str, cause: str, words: str
         failures = [row, *row["Servers"], *row["Gateways"]]
         if cause not in {failure.get("Cause") for failure in failures}:
             raise Missing(f"causes: {[(f.get('Hop'), f.get('Cause')) for f in failures]}")
-        assert words in json.dumps(row)
+        assert phrase in json.dumps(row)
         assert not row["Reachable"] or any(not server["Reachable"] for server in row["Servers"])
 
     measured(f"{what}: named by federation status", named)

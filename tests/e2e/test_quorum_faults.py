@@ -211,6 +211,6 @@ async def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(
             faults.heal()
             await asyncio.sleep(PRESENT_S)
             terms.append(await load.term(await load.settled()))
-            terms, gap = terms, load.longest_gap(healing, clock())
+            gap = load.longest_gap(healing, clock())
         print(f"[measured] return of a follower: no write for {gap:.3f} s")
         assert terms[0] == terms[1], "there was an election"

@@ -78,13 +78,13 @@ def test_the_default_tokens_permissions_decide(pair: list[Any]) -> None:
     for token in ("", SOME):
         for agent in pair:
             agent.put(_as("/v1/agent/token/default"), {"Token": token})
-        asks = [
+        queries = [
             DnsQuery(f"{name}.consul", kind)
             for name, kind in itertools.product(names, ("A", "SRV"))
         ]
-        asks += [DnsQuery("1.0.1.10.in-addr.arpa", "PTR"), DnsQuery("3.0.1.10.in-addr.arpa", "PTR"),
+        queries += [DnsQuery("1.0.1.10.in-addr.arpa", "PTR"), DnsQuery("3.0.1.10.in-addr.arpa", "PTR"),
                  DnsQuery("consul", "NS")]  # fmt: skip
-        for query in asks:
+        for query in queries:
             ours, theirs = (plain(exchange(a.address, query.packed()), a.address) for a in pair)
             if query.kind == "PTR" and not theirs["answer"]:  # NXDOMAIN here, SERVFAIL there
                 assert (ours["rcode"], ours["answer"]) == (3, [])

@@ -90,7 +90,7 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
         ):
             source.set("web", https_proxy(address, "a", a, old))
             await accepting(address)
-            asking = asyncio.ensure_future(request_repeatedly())
+            requesting = asyncio.ensure_future(request_repeatedly())
             await eventually(lambda: ("old", "a") in responses, "an answer")
             start = sent(caplog.records)
             assert start[:3] == [
@@ -115,7 +115,7 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
             await eventually(lambda: len(responses) > count + 20, "answers after the removal")
             assert responses[-1] == ("new", "b")
             enough.set()
-            await asking
+            await requesting
 
             caplog.clear()
             source.set("web", ResourceSet())

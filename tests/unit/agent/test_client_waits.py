@@ -19,34 +19,34 @@ from tests.support.server_support import LOOPBACK, client, running, server_confi
 
 async def test_a_call_waits_until_a_server_is_found() -> None:
     server = Server(server_config("s1"), Metrics())
-    asking = client("c1", rpc_hold_timeout_s=10.0)
+    caller = client("c1", rpc_hold_timeout_s=10.0)
     try:
         await server.start()
-        await asking.start()
+        await caller.start()
         early = asyncio.ensure_future(
-            asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
+            caller.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
         )
         await asyncio.sleep(0)
         assert not early.done()
-        await asking.lan.join([f"{LOOPBACK}:{server.lan.local().address[1]}"])
+        await caller.lan.join([f"{LOOPBACK}:{server.lan.local().address[1]}"])
         response = await early
         assert response.index
     finally:
-        await asking.aclose()
+        await caller.aclose()
         await server.aclose()
 
 
 async def test_without_a_server_the_call_fails_with_consuls_message() -> None:
     """It counts once, and as a failure (Consul #19721)."""
-    asking = client("c1", rpc_hold_timeout_s=0.1)
+    caller = client("c1", rpc_hold_timeout_s=0.1)
     try:
-        await asking.start()
+        await caller.start()
         with pytest.raises(errors.NoServersError, match=r"^No known Consul servers$"):
-            await asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
-        count = asking.metrics.counter
+            await caller.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
+        count = caller.metrics.counter
         assert count("consul.client.rpc") == count("consul.client.rpc.failed") == 1
     finally:
-        await asking.aclose()
+        await caller.aclose()
 
 
 async def test_a_query_does_not_block_again_after_a_broken_connection(
@@ -56,12 +56,12 @@ async def test_a_query_does_not_block_again_after_a_broken_connection(
         monkeypatch.undo()
         raise TransportError("EOF", safe_to_retry=False)
 
-    asking = client("c1", rpc_hold_timeout_s=10.0)
-    async with running(Server(server_config("s1"), Metrics()), asking), asyncio.timeout(60):
-        first = await asking.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
-        monkeypatch.setattr(asking.pool, "rpc", break_once)
+    caller = client("c1", rpc_hold_timeout_s=10.0)
+    async with running(Server(server_config("s1"), Metrics()), caller), asyncio.timeout(60):
+        first = await caller.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
+        monkeypatch.setattr(caller.pool, "rpc", break_once)
         request = DCSpecificRequest(datacenter="dc1", min_query_index=first.index)
-        assert (await asking.call(methods.PREPARED_QUERY_LIST, request)).index == first.index
+        assert (await caller.call(methods.PREPARED_QUERY_LIST, request)).index == first.index
 
 
 async def test_a_client_advertises_its_reconnect_timeout() -> None:

@@ -83,13 +83,15 @@ def flags_of(name: str) -> Sequence[Flag]:
 @pytest.mark.parametrize("name", [*COMMANDS, *GROUPS])
 def test_every_help_has_examples_and_their_options_exist(name: str, capsys: Output) -> None:
     found = list(examples(helped(name, capsys)))
-    assert any(" ".join(words).startswith(name) for words in found), "no example"
-    for words in found:
-        command = max((c for c in COMMANDS if words[: len(c.split())] == c.split()), key=len)
-        parsed = parse(flags_of(command), words[len(command.split()) :])
+    assert any(" ".join(arguments).startswith(name) for arguments in found), "no example"
+    for arguments in found:
+        command = max((c for c in COMMANDS if arguments[: len(c.split())] == c.split()), key=len)
+        parsed = parse(flags_of(command), arguments[len(command.split()) :])
         if command not in _RUN_OTHERS:
             late = [word for word in parsed.args if word.startswith("-") and word != "-"]
-            assert "--" in words or not late, f"options after the arguments are not read: {late}"
+            assert "--" in arguments or not late, (
+                f"options after the arguments are not read: {late}"
+            )
 
 
 @pytest.mark.parametrize("name", [*COMMANDS, *GROUPS])
@@ -104,13 +106,13 @@ def test_nothing_but_the_agent_is_missing_to_every_example(
         Path(file).write_text(text, encoding="utf-8")
     if name.startswith("tls cert"):
         assert main(["tls", "ca", "create"]) == 0
-    for words in lines:
-        if " ".join(words).startswith(_NOT_ALONE):
+    for arguments in lines:
+        if " ".join(arguments).startswith(_NOT_ALONE):
             continue
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"[]")))
-        status = main(words)
+        status = main(arguments)
         output = capsys.readouterr()
-        assert status == 0 or "connection refused" in output.err + output.out, (words, output)
+        assert status == 0 or "connection refused" in output.err + output.out, (arguments, output)
 
 
 @pytest.mark.parametrize("name", COMMANDS)

@@ -37,8 +37,8 @@ NUMBERS = [
 ]
 
 
-@pytest.mark.parametrize(("words", "where", "value"), NUMBERS)
-def test_the_page_and_the_code_agree(words: str, where: str, value: float) -> None:
+@pytest.mark.parametrize(("phrase", "where", "value"), NUMBERS)
+def test_the_page_and_the_code_agree(phrase: str, where: str, value: float) -> None:
     text = re.sub(r"\s+", " ", re.sub(r"[*`]", "", PAGE.read_text()))
-    assert words in text
+    assert phrase in text
     assert value_at(where) == value

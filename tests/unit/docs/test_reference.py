@@ -151,8 +151,8 @@ def test_ports_are_the_defaults() -> None:
     assert {name for port, name in rows if defaults[name] not in {int(port), -1}} == set()
 
 
-@pytest.mark.parametrize(("row", "words", "where", "value"), LIMITS)
-def test_limits_are_those_of_the_code(row: str, words: str, where: str, value: float) -> None:
+@pytest.mark.parametrize(("row", "phrase", "where", "value"), LIMITS)
+def test_limits_are_those_of_the_code(row: str, phrase: str, where: str, value: float) -> None:
     rows = re.findall(rf"(?m)^\| {re.escape(row)}.*$", PAGE.partition("\n## Limits\n")[2])
-    assert any(words in found for found in rows)
+    assert any(phrase in found for found in rows)
     assert value_at(where) == value

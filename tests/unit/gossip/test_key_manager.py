@@ -160,24 +160,24 @@ async def test_a_key_that_cannot_be_kept_is_a_failure() -> None:
 
 async def test_keys_are_saved_on_a_thread_and_waiting_queries_share_one_write() -> None:
     writes: list[tuple[bool, list[bytes]]] = []
-    answered: list[int] = []
+    responded: list[int] = []
 
     def save(keys: Sequence[bytes]) -> None:
         writes.append((threading.current_thread() is threading.main_thread(), list(keys)))
 
     async with TaskScope("test") as scope:
         saver, keyring = (
-            KeySaver(scope, lambda query, _: answered.append(query.id)),
+            KeySaver(scope, lambda query, _: responded.append(query.id)),
             Keyring(OLD),
         )
         for number in range(20):
             if number == 19:
                 keyring.add(NEW)
             saver.save(save, keyring, QueryEvent(1, number, "", b"", "", ("", 0), 0, 0.0))
-        assert answered == []
+        assert responded == []
         await saver.saved()
     assert writes == [(False, [OLD, NEW])]
-    assert answered == list(range(20))
+    assert responded == list(range(20))
 
 
 async def test_a_silent_member_is_missed() -> None:

@@ -20,16 +20,16 @@ async def test_each_future_ends_at_its_own_time_whatever_the_order() -> None:
         future = futures[name] = loop.create_future()
         deadlines.add(future, began + after_s, name)
         future.add_done_callback(lambda _, name=name: ended.setdefault(name, loop.time()))
-    answered = loop.create_future()
-    deadlines.add(answered, began + 0.07, "answered")
-    answered.set_result("in time")
+    completed = loop.create_future()
+    deadlines.add(completed, began + 0.07, "answered")
+    completed.set_result("in time")
     for name in ("soon", "middle", "late"):
         with pytest.raises(ApplyTimeout, match=name):
             await futures[name]
     assert list(ended) == ["soon", "middle", "late"]
     assert ended["soon"] - began >= 0.05
     assert ended["late"] - began >= 0.2
-    assert answered.result() == "in time"
+    assert completed.result() == "in time"
     assert not futures["never"].done()
 
 

@@ -106,12 +106,12 @@ async def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
     server.before_send = lambda _: asyncio.sleep(1)
     forwarder, query = new_forwarder(server), encode(kv.KeyRequest(key="a", min_query_index=7))
 
-    async def answered(host: str) -> int:
+    async def responded(host: str) -> int:
         calls = (forwarder.dispatch("KVS.Get", query, PeerInfo((host, 1))) for _ in range(100))
         results = await asyncio.gather(*calls, return_exceptions=True)
         return sum(not isinstance(result, BusyError) for result in results)
 
-    assert await asyncio.gather(*map(answered, "abcd")) == [32, 16, 8, 4]
+    assert await asyncio.gather(*map(responded, "abcd")) == [32, 16, 8, 4]
 
 
 def test_the_limit_of_forwarded_queries_follows_that_of_connections() -> None:
@@ -235,9 +235,9 @@ async def test_only_what_cannot_happen_twice_is_repeated(
         else:
             with pytest.raises(ProconsulError) as raised:
                 await new_forwarder(server).call(name, request)
-            answered = str(failure) == "rpc error: something else"
+            responded = str(failure) == "rpc error: something else"
             assert isinstance(raised.value, errors.OutcomeUnknownError) is (
-                name == methods.KVS_APPLY and not answered
+                name == methods.KVS_APPLY and not responded
             )
             assert str(failure) in str(raised.value)
         assert len(server.sent) == 1 + again
@@ -421,8 +421,8 @@ async def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
     servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
     server = FakeServer(known={"dc2": servers}, outcomes=[encode(RESPONSE), encode(True)])
     client.set("a client")
-    answered = asyncio.Event()
-    server.before_send = lambda _to: answered.wait()
+    responded = asyncio.Event()
+    server.before_send = lambda _to: responded.wait()
     forwarder = new_forwarder(server)
     read = asyncio.ensure_future(forwarder.call(methods.KVS_GET, THERE))
     write = asyncio.ensure_future(forwarder.call(methods.KVS_APPLY, WRITE))
@@ -434,7 +434,7 @@ async def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
         await read
     assert len(server.sent) == 2, "the other server is silent, too"
     assert not write.done(), "nobody would know whether it happened"
-    answered.set()
+    responded.set()
     assert await write
 
 
@@ -446,8 +446,8 @@ async def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(RESPONSE)])
     server.responds_to_pings = False
     query = kv.KeyRequest(datacenter="dc2", key="a", min_query_index=5)
-    answered = asyncio.Event()
-    server.before_send = lambda _to: answered.wait()
+    responded = asyncio.Event()
+    server.before_send = lambda _to: responded.wait()
     forwarder = new_forwarder(server)
     replication = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
     client.set("a client")
@@ -457,7 +457,7 @@ async def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
     with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
         await replication
     assert not reader.done()
-    answered.set()
+    responded.set()
     assert await reader == RESPONSE
 
 

@@ -195,21 +195,21 @@ async def test_streams_are_limited() -> None:
 async def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -> None:
     async with xds_server(streams_max=2, acls=True) as (server, _, dial):
 
-        async def connected(token: str, *, asks: bool = True) -> Any:
+        async def connected(token: str, *, subscribes: bool = True) -> Any:
             call = dial(metadata=((xds_stream.TOKEN_KEY, token),))
-            if asks:
+            if subscribes:
                 await call.write(request(proxy_id="gw"))
                 assert (await call.read()).type_url == CLUSTER
             return call
 
         oldest = await connected("greedy")
-        newest = await connected("greedy", asks=sends_request)
+        newest = await connected("greedy", subscribes=sends_request)
         await until(lambda: server.shared.slots.used == 2)
         honest = await connected("honest")
         full = (grpc.StatusCode.RESOURCE_EXHAUSTED, "this agent serves 2 proxies already")
         assert await status_of(newest) == full
         for token in ("greedy", "honest", "third"):
-            assert await status_of(await connected(token, asks=False)) == full
+            assert await status_of(await connected(token, subscribes=False)) == full
         oldest.cancel()
         honest.cancel()
         await until(lambda: server.shared.slots.used == 0)

@@ -320,20 +320,20 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
     has: dict[str, dict[str, XdsResource]] = {url: {} for url in SENDING_ORDER}
     for type_url in (CLUSTER, LISTENER):
         handle(subscriptions, DeltaRequest(type_url))
-    unanswered: list[DeltaResponse] = []
+    unacknowledged: list[DeltaResponse] = []
 
     def receive() -> None:
         for response in subscriptions.poll(0.0):
-            assert response.type_url not in {r.type_url for r in unanswered}
+            assert response.type_url not in {r.type_url for r in unacknowledged}
             has[response.type_url].update({r.name: r for r in response.resources})
             for name in response.removed:
                 del has[response.type_url][name]
-            unanswered.append(response)
+            unacknowledged.append(response)
             for route in has[ROUTE].values():
                 assert set(route.body.decode().split()) <= has[CLUSTER].keys()
 
     def acknowledge(response: DeltaResponse) -> None:
-        unanswered.remove(response)
+        unacknowledged.remove(response)
         ack(subscriptions, response)
         for referred in REFERS_TO.get(response.type_url, ()):
             added = tuple(r.name for r in response.resources if r.name not in has[referred])
@@ -345,14 +345,14 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
         subscriptions.update(everything(clusters, listener))
         receive()
         for _ in range(data.draw(st.sampled_from((0, 1, 2, 9)))):
-            if unanswered:
-                acknowledge(data.draw(st.sampled_from(unanswered)))
+            if unacknowledged:
+                acknowledge(data.draw(st.sampled_from(unacknowledged)))
                 receive()
     for _ in range(40):
         receive()
-        for response in unanswered:
+        for response in unacknowledged:
             acknowledge(response)
-    assert not unanswered
+    assert not unacknowledged
     assert {url: found for url, found in has.items() if found} == everything(*targets[-1]).by_type
 
 

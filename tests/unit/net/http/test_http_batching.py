@@ -45,7 +45,7 @@ def three_clients(
     return [Client(server, request) for _ in range(3)]
 
 
-async def answered(world: World, clients: list[Client]) -> None:
+async def served(world: World, clients: list[Client]) -> None:
     world.gate.set()
     await until(lambda: all(b"waited" in client.received for client in clients))
 
@@ -54,7 +54,7 @@ async def test_they_share_one_evaluation_but_a_later_request_gets_its_own() -> N
     async with serving() as (world, server, _):
         clients = three_clients(server, WAIT)
         await until(lambda: world.waiting == 1)
-        await answered(world, [*clients, Client(server, WAIT)])
+        await served(world, [*clients, Client(server, WAIT)])
         assert [request.copies for request in world.requests] == [2, 0]
 
 
@@ -65,7 +65,7 @@ async def test_they_share_one_evaluation_but_a_later_request_gets_its_own() -> N
 )
 async def test_other_requests_are_evaluated_one_by_one(request_: bytes, may_share: bool) -> None:
     async with serving() as (world, server, _):
-        await answered(world, three_clients(server, request_, may_share=may_share))
+        await served(world, three_clients(server, request_, may_share=may_share))
         assert [request.copies for request in world.requests] == [0, 0, 0]
 
 
@@ -74,7 +74,7 @@ async def test_the_others_are_served_if_the_first_client_hangs_up() -> None:
         first, *others = three_clients(server, WAIT)
         await until(lambda: world.waiting == 1)
         first.hang_up()
-        await answered(world, others)
+        await served(world, others)
         assert len(world.requests) == 1, "their wait must not begin again"
 
 
@@ -82,7 +82,7 @@ async def test_a_request_behind_a_shared_one_is_served_after_it() -> None:
     async with serving() as (world, server, _):
         clients = three_clients(server, WAIT)
         clients[2].connection.data_received(b"GET /next HTTP/1.1\r\nHost: x\r\n\r\n")
-        await answered(world, clients)
+        await served(world, clients)
         await until(lambda: clients[2].received.endswith(b"/next|"))
 
 
@@ -100,7 +100,7 @@ async def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> No
         clients = three_clients(server, WAIT)
         server.scheduler.has_time()
         server.scheduler.spend(1)
-        await answered(world, clients)
+        await served(world, clients)
         assert [request.copies for request in world.requests] == [2]
 
 
@@ -115,7 +115,7 @@ async def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_serve
             clients.append(Client(server, WAIT))
             await asyncio.sleep(0)
         clients.pop(3).hang_up()
-        await answered(world, clients)
+        await served(world, clients)
         assert [request.copies for request in world.requests] == [2, 3]
 
 
@@ -125,4 +125,4 @@ async def test_a_later_blocking_query_begins_although_the_earlier_one_still_wait
         await until(lambda: world.waiting == 1)
         clients.append(Client(server, WAIT))
         await until(lambda: world.waiting == 2)
-        await answered(world, clients)
+        await served(world, clients)

@@ -300,10 +300,10 @@ async def test_a_fast_client_too_gets_a_large_response_over_several_loop_iterati
 
 
 async def test_a_client_with_many_connections_does_not_keep_another_one_waiting() -> None:
-    answered: list[str] = []
+    served: list[str] = []
 
     def handle(request: Request) -> Response:
-        answered.append(request.peer[0])
+        served.append(request.peer[0])
         return Response(200)
 
     server = HttpServer(handle)
@@ -317,34 +317,34 @@ async def test_a_client_with_many_connections_does_not_keep_another_one_waiting(
         connection.connection_made(transport)
         connection.data_received(GET % 1)
         connections.append(connection)
-    assert answered == []
-    await until(lambda: len(answered) == 51)
+    assert served == []
+    await until(lambda: len(served) == 51)
     for connection in connections:
         connection.connection_lost(None)
     await server.aclose(0)
-    assert answered.index("modest") <= 2
+    assert served.index("modest") <= 2
 
 
 async def test_the_tasks_of_requests_that_wake_together_continue_in_several_loop_iterations() -> (
     None
 ):
-    gate, waiting, answered = asyncio.Event(), list[Request](), list[Request]()
+    gate, waiting, served = asyncio.Event(), list[Request](), list[Request]()
 
     async def slow(request: Request) -> Response:
         waiting.append(request)
         await gate.wait()
-        answered.append(request)
+        served.append(request)
         return Response(200)
 
     server = HttpServer(slow)
-    use_clock(lambda: len(answered) * 0.001)
+    use_clock(lambda: len(served) * 0.001)
     for _ in range(50):
         connection = HttpConnection(server)
         connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
         connection.data_received(GET % 1)
     await until(lambda: len(waiting) == 50)
     gate.set()
-    while (before := len(answered)) < 50:
+    while (before := len(served)) < 50:
         await asyncio.sleep(0)
-        assert len(answered) - before <= 6
+        assert len(served) - before <= 6
     await server.aclose(0)

@@ -128,13 +128,13 @@ async def longest_iteration_s(directory: Path) -> float:
             for client in clients:
                 client.send(first)
             longest_s, began = 0.0, time.thread_time()
-            answered: list[bytes] = []
-            while len(answered) < 100:
+            received: list[bytes] = []
+            while len(received) < 100:
                 await asyncio.sleep(0)
                 longest_s = max(longest_s, time.thread_time() - began)
-                for client in clients[len(answered) :]:
+                for client in clients[len(received) :]:
                     with contextlib.suppress(BlockingIOError):
-                        answered.append(client.recv(1, socket.MSG_DONTWAIT))
+                        received.append(client.recv(1, socket.MSG_DONTWAIT))
                 began = time.thread_time()
     return longest_s
 

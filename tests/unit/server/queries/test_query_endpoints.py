@@ -109,7 +109,7 @@ def server() -> QueryServerInMemory:
         ({"connect": True}, ""),
     ],
 )
-def test_what_a_query_wants(
+def test_a_query_selects_the_instances_that_match(
     server: QueryServerInMemory, wanted: dict[str, Any], found: str
 ) -> None:
     server.create(name="x", service=q.ServiceQuery(service="ok-web", **wanted))
