@@ -19,6 +19,7 @@ from proconsul.domain.acl.requests import (
     ACLTokenResponse,
 )
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceIdentity, ACLToken
+from proconsul.domain.error_decoder import remote_error
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
@@ -227,7 +228,7 @@ async def test_async_cache_serves_the_old_entry_and_refreshes_in_the_background(
 
 async def test_a_client_takes_acls_for_off_while_its_servers_say_so() -> None:
     world = World()
-    world.servers.failure = ProconsulError(errors.AclDisabledError.MESSAGE)
+    world.servers.failure = remote_error(errors.AclDisabledError.MESSAGE)
     assert await world.resolver.resolve("s") is EVERYTHING
     world.servers.failure = None
     assert await world.resolver.resolve("nobody") is EVERYTHING

@@ -11,7 +11,8 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync import anti_entropy, changes, delivery
 from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import DomainError, NoLeaderError, NoServersError
+from proconsul.domain.error_decoder import remote_error
+from proconsul.domain.errors import NoLeaderError, NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.testing.waiting import until
@@ -139,7 +140,7 @@ async def test_an_agent_token_that_servers_do_not_know_holds_up_no_service(
 ) -> None:
     monkeypatch.setattr(anti_entropy, "RETRY_S_MIN", 0.01)
     agent = _Agent()
-    agent.catalog.errors[methods.CATALOG_NODE_SERVICE_LIST] = DomainError("ACL not found")
+    agent.catalog.errors[methods.CATALOG_NODE_SERVICE_LIST] = remote_error("ACL not found")
     agent.catalog.errors["late"] = denied()
     for name in ("early", "late"):
         agent.state.add_service(_service(name), token=name)
@@ -156,7 +157,7 @@ async def test_a_token_that_servers_do_not_know_yet_is_tried_again_soon(
     """In a new secondary datacenter tokens are still being copied when its agents start."""
     monkeypatch.setattr(anti_entropy, "UNKNOWN_TOKEN_S_MIN", 0.01)
     agent = _Agent()
-    agent.catalog.errors["web"] = DomainError("ACL not found")
+    agent.catalog.errors["web"] = remote_error("ACL not found")
     agent.state.add_service(_service("web"), token="new")
     async with agent:
         await until(lambda: len(agent.registers()) > 2)
@@ -397,7 +398,7 @@ async def test_either_token_deregisters_a_service_even_if_the_agent_may_not_list
             if method == methods.CATALOG_NODE_SERVICE_LIST:
                 return await FakeCatalog().call(method, request)
             if method == methods.CATALOG_DEREGISTER and request.token != valid_token:
-                raise RefusedError("ACL not found")
+                raise remote_error("ACL not found")
             return await catalog.call(method, request)
 
     agent = _Agent()
@@ -416,7 +417,7 @@ async def test_a_dead_service_is_withdrawn_if_no_token_may_write_its_status() ->
     agent.state.add_check(_check("up", "web"), "deleted", now=0)
     async with agent:
         await agent.sync.settled()
-        agent.catalog.errors[methods.CATALOG_REGISTER] = RefusedError("ACL not found")
+        agent.catalog.errors[methods.CATALOG_REGISTER] = remote_error("ACL not found")
         for status, for_s in ((c.CRITICAL, 20), (c.WARNING, 300), (c.PASSING, 300)):
             agent.state.update_check("up", status, "", clock())
             await asyncio.sleep(for_s)
@@ -433,7 +434,7 @@ async def test_after_a_restart_the_agents_token_writes_only_the_status_of_existi
     agent = _Agent()
     agent.catalog.services["web"] = _service("web")
     agent.catalog.checks["up"] = _check("up", "web")
-    agent.catalog.errors["web"] = RefusedError("ACL not found")
+    agent.catalog.errors["web"] = remote_error("ACL not found")
     agent.state.add_service(_service("web", port=1), "deleted")
     for name in ("up", "new"):
         check = replace(_check(name, "web", c.CRITICAL), notes="changed")

@@ -14,6 +14,7 @@ import pytest
 
 from proconsul.cli.federation.status import render
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation.gateway_banner import Banner, banner_node_at
 from proconsul.domain.federation.states import FederationState
@@ -29,7 +30,6 @@ from proconsul.rpc.errors import TransportError
 from proconsul.server.replication.replicator import ReplicationStatus
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority
-from proconsul.util.errors import ProconsulError
 from tests.support.federation_support import (
     SniGateway,
     TestServer,
@@ -519,7 +519,7 @@ async def test_permissions_of_a_secondary_in_the_primary(
         looker = w.looker
         looker.primary_datacenter = "dc2"
         looker.has_replication_token, looker.publishing_error = has_token, publishes
-        looker.read_fails_with = ProconsulError(reads) if reads else None
+        looker.read_fails_with = remote_error(reads) if reads else None
         row = await w.row()
         assert row["Reachable"] is not bool(reason)
         if reason:

@@ -11,6 +11,7 @@ import dnslib
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.queries.types import (
     IndexedPreparedQueries,
     PreparedQuery,
@@ -24,7 +25,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.settings.dns import Dns
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.errors import ProconsulError
 from tests.support.blocking import run_blocking
 from tests.support.scheduling import use_clock
 
@@ -116,7 +116,7 @@ class FakeAgent:
             case methods.PREPARED_QUERY_EXECUTE:
                 rows = self.services.get(request.query_id_or_name, [])
                 return PreparedQueryExecuteResponse(service="web", nodes=rows, datacenter="dc1")
-        raise ProconsulError(f"rpc: can't find method {method}")
+        raise remote_error(f"rpc: can't find method {method}")
 
 
 SETTINGS = DnsSettings("dc1", "here", (b"consul",))

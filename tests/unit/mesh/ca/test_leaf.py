@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import RateLimitedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca import leaf as module
@@ -242,7 +243,7 @@ async def test_a_refusal_keeps_the_present_one(monkeypatch: pytest.MonkeyPatch) 
 
 async def test_without_permissions_there_is_none() -> None:
     async with _running_agent() as agent:
-        agent.failure = ProconsulError("Permission denied")
+        agent.failure = remote_error("Permission denied")
         for _ in range(2):
             with pytest.raises(ProconsulError, match="Permission denied"):
                 await agent.leaves.get(WEB)

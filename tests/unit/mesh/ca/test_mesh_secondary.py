@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.provider import CaError
@@ -75,7 +76,7 @@ async def test_settings_with_a_key_that_is_none_are_refused() -> None:
 
 async def test_a_refused_intermediate_does_not_keep_the_roots_away() -> None:
     primary = await made_primary()
-    primary.refusal = ProconsulError("Permission denied")
+    primary.refusal = remote_error("Permission denied")
     secondary = Datacenter("dc2", is_primary=False)
     secondary.now_ns = primary.now_ns
     following = secondary.secondary_of(primary)
@@ -116,7 +117,7 @@ async def test_a_secondary_follows_by_itself() -> None:
     async def roots(request: DCSpecificRequest) -> ca.IndexedCARoots:
         calls.append(request.min_query_index)
         if len(calls) == 1:
-            raise ProconsulError("No path to datacenter")
+            raise remote_error("No path to datacenter")
         if len(calls) == 2:
             return ca.IndexedCARoots(index=1)
         if (await primary.roots(request)).index <= request.min_query_index:
@@ -145,7 +146,7 @@ async def test_until_the_primary_has_signed_the_old_key_goes_on() -> None:
     secondary = await made_secondary(primary)
     old_roots, before = primary.roots_pem, secondary.ca.provider().state
     await primary.rotate()
-    primary.refusal = ProconsulError("Permission denied")
+    primary.refusal = remote_error("Permission denied")
     following = asyncio.create_task(secondary.secondary_of(primary).follow())
     await until(lambda: len(secondary.root_ids) == 2)
     assert secondary.ca.provider().state == before
