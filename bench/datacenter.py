@@ -60,6 +60,7 @@ def datacenter(program: beside.Program, network: str) -> Iterator[Datacenter]:
         _fill(servers.leader())
         tokens = {"agent": beside.MASTER, "default": APPLICATION}
         role = {**secured(authority.client("dc1")), "acl": beside.ACL["acl"] | {"tokens": tokens}}
+        role["dns_config"] = {"use_cache": True}  # Consul answers by itself only with this
         client = stack.enter_context(beside.agent(program, f"{network}.4", role | joining))
         beside.until(f"the client of {program.name} joins", lambda: beside.leads(client.host))
         yield Datacenter(servers, client, role | joining)

@@ -11,7 +11,10 @@ from bench.table.figures import Row
 _LABELS, _COLUMN, _HEADER, _ROW = 350, 300, 92, 24
 _DOUBLING = 34
 """Pixels for a factor of two."""
-_LEGEND = "Random keys and services, TLS, default deny, two cores. Blue: proconsul wins. Red: Consul wins."
+_LEGEND = (
+    "Random reads with unique tracing headers, 50 changes a second, full caches, TLS, ACLs, two cores. "
+    "Blue: proconsul wins. Red: Consul wins."
+)
 
 
 def svg(rows: Sequence[Row], titles: Mapping[str, str]) -> str:

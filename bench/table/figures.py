@@ -14,8 +14,9 @@ class Row:
     work: str
     """What was done. It ends with the unit."""
     goal: float | None = None
-    """The ratio to Consul 1.8 that we aim for."""
+    """The ratio to the program `goal_of` that we aim for."""
     less_is_better: bool = False
+    goal_of: str = "consul"
     rounds: dict[str, list[float]] = field(default_factory=dict)
     """By the name of the program. All lists have the same length once a round is over."""
 
@@ -36,9 +37,11 @@ class Row:
 
     def verdict(self) -> str:
         """Says whether the goal is reached."""
-        if self.goal is None or "consul" not in self.rounds:
+        if self.goal is None or self.goal_of not in self.rounds:
             return ""
-        return f"{self.goal:.3g}: {'met' if self.ratio('consul') >= self.goal else '**missed**'}"
+        return (
+            f"{self.goal:.3g}: {'met' if self.ratio(self.goal_of) >= self.goal else '**missed**'}"
+        )
 
 
 def markdown(rows: Sequence[Row], titles: Mapping[str, str]) -> str:

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import dnslib
@@ -24,17 +24,8 @@ from bench.http_session import session
 from bench.table.figures import Row
 from bench.table.loads import run_script
 from bench.table.quorum import KEYS, transact
+from bench.table.reads import Reads, change_key, change_service, fill_caches, while_changing
 
-# `wrk.format` orders the headers differently in each process, which would double the distinct requests.
-RANDOM_READS = r"""
-local reads = {}
-init = function()
-  math.randomseed(os.time())
-  local headers = "Host: " .. wrk.host .. "\r\nX-Consul-Token: " .. wrk.headers["X-Consul-Token"]
-  for i = 1, %d do reads[i] = string.format("GET %s HTTP/1.1\r\n", i - 1) .. headers .. "\r\n\r\n" end
-end
-request = function() return reads[math.random(#reads)] end
-"""
 RANDOM_WRITES = f"""
 init = function() math.randomseed(os.time()) end
 request = function()
@@ -55,13 +46,14 @@ class Load:
     """A row of requests a second."""
 
     work: str
-    goal: float
+    goal: float | None
     run: Callable[[Datacenter, int], float]
     """Loads the datacenter for so many seconds, and returns the rate."""
     distinct: int = 0
     """The number of different requests that no earlier load has sent."""
     cold_work: str = ""
     """If set, the first second of the load is a row of its own."""
+    goal_of: str = "consul"
 
 
 def _at_client(script: str, connections: int, agents: Datacenter, seconds: int) -> float:
@@ -74,6 +66,10 @@ def _at_leader(script: str, connections: int, agents: Datacenter, seconds: int) 
 
 
 def _dns(agents: Datacenter, seconds: int) -> float:
+    return while_changing(agents, change_service, partial(_ask_dns, agents, seconds))
+
+
+def _ask_dns(agents: Datacenter, seconds: int) -> float:
     packets = [dnslib.DNSRecord.question(f"s{n}.service.consul").pack() for n in range(SERVICES)]
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.settimeout(10)
@@ -89,28 +85,17 @@ def _dns(agents: Datacenter, seconds: int) -> float:
     return answers / seconds
 
 
-_HEALTH = RANDOM_READS % (SERVICES, "/v1/health/service/s%d")
-_STALE_HEALTH = RANDOM_READS % (SERVICES, "/v1/health/service/s%d?passing&stale")
-_KEY = RANDOM_READS % (KEYS, "/v1/kv/k%d")
-_CONSISTENT_KEY = RANDOM_READS % (KEYS, "/v1/kv/k%d?consistent")
+_HEALTH = Reads("/v1/health/service/s%d", SERVICES, change_service)
+_CACHED = replace(_HEALTH, path=f"{_HEALTH.path}?cached")
+_KEY = Reads("/v1/kv/k%d", KEYS, change_key)
+_CONSISTENT = replace(_KEY, path=f"{_KEY.path}?consistent", at_leader=True)
 LOADS = (
-    Load("DNS (from views), 16 in flight", 5, _dns, SERVICES, "DNS, first second"),
-    Load(
-        "health, `passing` and `stale` (from views)",
-        5,
-        partial(_at_client, _STALE_HEALTH, 32),
-        SERVICES,
-    ),
-    Load("health (revalidated)", 2, partial(_at_client, _HEALTH, 32), SERVICES),
-    Load("KV GET (revalidated)", 1, partial(_at_client, _KEY, 32), KEYS, "KV GET, first second"),
-    Load("KV GET (revalidated), 1 connection", 0.7, partial(_at_client, _KEY, 1)),
-    Load(
-        "KV GET at the leader, `consistent` (revalidated)",
-        1.2,
-        partial(_at_leader, _CONSISTENT_KEY, 32),
-        KEYS,
-        "KV GET at the leader, `consistent`, first second",
-    ),
+    Load("health", 3, _HEALTH, SERVICES, goal_of="current"),
+    Load("health with `?cached`", 2, _CACHED, SERVICES, goal_of="current"),
+    Load("KV GET", 1.3, _KEY, KEYS, "KV GET, first second", goal_of="current"),
+    Load("KV GET, 1 connection", 0.7, replace(_KEY, connections=1)),
+    Load("KV GET at the leader, `consistent`", 1.2, _CONSISTENT, KEYS),
+    Load("DNS with `use_cache`, 16 in flight", None, _dns, SERVICES),
     Load("KV PUT, 1 connection", 1, partial(_at_client, RANDOM_WRITES, 1)),
     Load("KV PUT", 1.3, partial(_at_client, RANDOM_WRITES, 32)),
     Load("KV PUT at the leader, 128 connections", 1.2, partial(_at_leader, RANDOM_WRITES, 128)),
@@ -124,6 +109,9 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
             program.name: stack.enter_context(datacenter(program, f"{options.network}.{number}"))
             for number, program in enumerate(beside.programs(options), 1)
         }
+        for program in beside.programs(options):
+            if program.source:  # Consul does not cache these reads
+                uvloop.run(fill_caches(running[program.name]))
         turns = beside.turns(running, options.rounds)
         for load in LOADS:
             if re.search(options.only, load.work):
@@ -132,12 +120,10 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
                     cold.add(name, sent := load.run(agents, 1))
                     while sent < options.warm_up * load.distinct:
                         sent += 2 * load.run(agents, 2)
-                if load.cold_work:
-                    yield cold
-                row = Row(f"{load.work}, 1/s", load.goal)
+                row = Row(f"{load.work}, 1/s", load.goal, goal_of=load.goal_of)
                 for name, agents in turns:
                     row.add(name, _rate(name, load, agents, options.seconds))
-                yield row
+                yield from (row, cold) if load.cold_work else (row,)
         if re.search(options.only, WATCHES):
             delay = Row(f"{WATCHES}: median delay, ms", 2.8, less_is_better=True)
             cpu = Row(f"{WATCHES}: CPU, ms/s", 1.5, less_is_better=True)

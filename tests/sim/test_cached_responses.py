@@ -1,6 +1,7 @@
 """A cached response always equals the uncached response at the same moment.
 
 Between the reads, rows, tokens, policies, leadership, limits and the agent's own token change at random.
+The reads have random headers and addresses.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from proconsul.domain.kv import types as kv
 from proconsul.domain.kv.session import Session, SessionRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import QueryOptions, ServiceSpecificRequest
-from proconsul.net.http import Response
+from proconsul.net.http import Request, Response
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, etag_of
@@ -34,6 +35,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import encode_time
 from tests.support.endpoint_support import registration
 from tests.support.http_in_memory import HttpInMemory
+from tests.support.views_in_memory import Client, running_client
 
 STEPS = 400
 POLICY = "5a000000-0000-0000-0000-000000000001"
@@ -63,6 +65,16 @@ PATHS = (
     "/v1/internal/ui/nodes", "/v1/internal/ui/node/n1", "/v1/internal/ui/services",
     "/v1/coordinate/nodes", "/v1/coordinate/node/n1", "/v1/internal/federation-states",
     "/v1/session/list", "/v1/operator/autopilot/configuration", "/v1/kv/a?consistent",
+    "/v1/kv/a?token=t2", "/v1/health/service/web?consistent&near=n1",
+)  # fmt: skip
+ADDRESSES = (*["192.0.2.1"] * 9, "192.0.2.2")
+HEADERS = (
+    (b"authorization", b"Bearer t1"), (b"authorization", b"Bearer unknown"), (b"x-consul-token", b"t2"),
+    (b"accept-encoding", b"gzip"), (b"accept-encoding", b"gzip;q=0"), (b"accept", b"text/plain"),
+    (b"cache-control", b"max-age=0"), (b"cache-control", b"max-age=x"), (b"if-none-match", b"*"),
+    (b"x-consul-namespace", b"other"), (b"x-consul-partition", b"other"), (b"host", b"other"),
+    (b"x-forwarded-for", b"192.0.2.3"), (b"origin", b"https://example.org"), (b"user-agent", b"curl"),
+    (b"sec-fetch-site", b"cross-site"),
 )  # fmt: skip
 
 
@@ -148,21 +160,56 @@ def _shown(response: Response) -> tuple[int, bytes, bytes]:
     return response.status, response.head, b"".join(response.chunks) or response.body
 
 
+def _vary(rng: random.Random, path: str, token: str) -> Request:
+    """Returns the read with random headers, from one of two addresses."""
+    request = Request("GET", path.encode(), (rng.choice(ADDRESSES), rng.randrange(1024, 65536)))
+    request.headers = {b"x-consul-token": token.encode(), b"traceparent": b"%f" % rng.random()}
+    if rng.random() < 0.3:
+        request.headers.update(rng.sample(HEADERS, rng.choice((1, 2))))
+    return request
+
+
 async def _read(world: World, path: str, token: str) -> int:
     """Reads a few times, and compares each cached response. Returns how many there were."""
     recalled = 0
-    for _ in range(3):
-        verified = world.context.consistent
-        response = world.lookup(path, token) or await world.revalidate(path, token)
-        if response is None:
-            await world.send_request(path, token)
-            continue
-        recalled += 1
-        assert world.context.consistent - verified == ("consistent" in path)
-        assert _shown(response) == _shown(await world.send_request(path, token, is_stored=False)), (
-            path
-        )
+    for _ in range(4):
+        request = _vary(world.rng, path, token)
+        verified, evaluations = world.context.consistent, world.evaluations
+        response = await world.send(request)
+        if world.evaluations == evaluations:
+            recalled += 1
+            assert world.context.consistent - verified == ("consistent" in path)
+            fresh = await world.send(request, is_stored=False)
+            assert _shown(response) == _shown(fresh), (path, request.headers)
     return recalled
+
+
+client = pytest.fixture(running_client, name="client")
+
+
+@pytest.mark.virtual_time
+async def test_responses_from_views_equal_uncached_ones(client: Client) -> None:
+    rng, http, hits = random.Random(0), client.http, Counter[str]()
+    changes: list[Callable[[], None]] = [
+        lambda: client.register(rng.choice(NODES), rng.choice(("web", "db")), rng.randrange(99)),
+        lambda: client.allow(nodes=rng.choice(("", "n1"))),
+        lambda: setattr(client, "is_silent", rng.random() < 0.2),
+        lambda: setattr(client.server, "is_leader", rng.random() < 0.7),
+        lambda: setattr(client.server, "age_ns", rng.choice((0, 10**10))),
+    ]
+    for _ in range(STEPS // 2):
+        rng.choice(changes)()
+        await asyncio.sleep(rng.choice((0.1, 5)))
+        for query in ("cached", "cached&passing", "stale", "stale&max_stale=2s") * 2:
+            request, evaluations = (
+                _vary(rng, f"/v1/health/service/web?{query}", "app"),
+                http.evaluations,
+            )
+            response = await http.send(request)
+            if http.evaluations == evaluations:
+                hits[query] += 1
+                assert _shown(response) == _shown(await http.send(request, is_stored=False))
+    assert min(hits["cached"], hits["stale"]) > 20
 
 
 @pytest.mark.parametrize("acls", [False, True])

@@ -12,6 +12,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.app.server_core import ServerCore
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.mesh.ca.endpoints import certificate_authority
@@ -19,7 +20,7 @@ from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.net.http import Request, Response
-from proconsul.rpc.conditional import ConditionalReads
+from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.table import EndpointTable
@@ -33,12 +34,19 @@ from tests.support.configs import changed, runtime_config
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.http_requests import send_request
 
+_LOOKUP_PORT, _MISS = 1, Response(500)
+
+
+def read_request(path: str, token: str = "", port: int = 5) -> Request:
+    request = Request("GET", path.encode(), ("127.0.0.1", port))
+    request.headers = {b"x-consul-token": token.encode()}
+    return request
+
 
 class HttpInMemory:
-    """`send_request` responds in the ordinary way, `lookup` from memory.
+    """`send_request` sends a read, and `lookup` returns only a hit.
 
-    This is also the forwarder's `Forwarding`.
-    """
+    This is also the forwarder's `Forwarding`."""
 
     def __init__(
         self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False
@@ -70,7 +78,11 @@ class HttpInMemory:
             tokens.watches,
         )
         self.reader = ConditionalReads(
-            forwarder, self.request_limits, self.context.consistent_read, TaskScope("server")
+            forwarder,
+            self.request_limits,
+            self.context.consistent_read,
+            TaskScope("server"),
+            self.metrics,
         )
         core = self.core = ServerCore.__new__(ServerCore)  # without the server that it would make
         core.limit, core._request_limits = CallLimit(self.metrics), self.request_limits
@@ -84,8 +96,18 @@ class HttpInMemory:
             reader=self.reader, access=SimpleNamespace(has_been_valid=bool, accessor=str),
         )  # fmt: skip
         config = runtime_config(default_token=lambda: self.default_token, acl_enabled=acls)
-        self._api = build_api(agent, config)
-        self.cache = ResponseCache(self._api, agent, lambda: self.default_token, bytes_max)
+        self.serve(build_api(agent, config), bytes_max)
+
+    def serve(self, api: HttpApi, bytes_max: int = BYTES_MAX) -> None:
+        """Puts an empty cache in front of `api`."""
+        self.api, self.evaluations = api, 0
+        self.cache = ResponseCache(self._evaluate, api.agent, lambda: self.default_token, bytes_max)
+
+    def _evaluate(self, request: Request) -> HandlerResult:
+        if request.peer[1] == _LOOKUP_PORT:
+            return _MISS
+        self.evaluations += 1
+        return self.api(request)
 
     def _add_other_subsystems(self) -> None:
         context = self.context
@@ -126,30 +148,27 @@ class HttpInMemory:
         entry = kv.DirEntry.of(key, value)
         self.apply(MessageType.KVS, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
 
-    @staticmethod
-    def received(path: str, token: str = "") -> bytes:
-        return f"GET {path} HTTP/1.1\r\nX-Consul-Token: {token}\r\n\r\n".encode()
-
     def lookup(self, path: str, token: str = "") -> Response | None:
-        data = self.received(path, token)
-        return self.cache.lookup({data: ["a connection"]}).get(data)
-
-    async def revalidate(self, path: str, token: str = "") -> Response | None:
-        outcome = asyncio.Future[object]()
-        if not self.cache.revalidate(self.received(path, token), 1, outcome.set_result):
-            return None
-        return response if isinstance(response := await outcome, Response) else None
+        """Returns the cached response if it can be validated without waiting."""
+        result = self.cache(read_request(path, token, _LOOKUP_PORT))
+        if isinstance(result, asyncio.Future) and not result.cancel():
+            result = result.result()
+        if asyncio.iscoroutine(result):
+            result.close()
+        return result if isinstance(result, Response) and result is not _MISS else None
 
     async def write(self, path: str, body: object, token: str = "") -> Response:
         """Sends a PUT with a JSON body."""
         return await send_request(
-            self._api, "PUT", f"{path}?token={token}", json.dumps(body).encode()
+            self.api, "PUT", f"{path}?token={token}", json.dumps(body).encode()
         )
 
     async def send_request(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
-        """Responds in the ordinary way. With `is_stored`, the response may be cached."""
-        request = Request("GET", path.encode(), ("127.0.0.1", 5))
-        request.headers = {b"x-consul-token": token.encode()}
-        request.received = self.received(path, token) if is_stored else b""
-        response = self.cache(request)
-        return response if isinstance(response, Response) else await response
+        """Sends a read. Unless it `is_stored`, it bypasses the cache."""
+        return await self.send(read_request(path, token), is_stored=is_stored)
+
+    async def send(self, request: Request, *, is_stored: bool = True) -> Response:
+        result = self.cache(request) if is_stored else self.api(request)
+        while not isinstance(result, Response):
+            result = await result
+        return result

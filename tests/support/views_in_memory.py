@@ -18,7 +18,6 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.subscriptions import ViewEvent
 from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.views.health import HealthViews
@@ -63,7 +62,7 @@ class ClientInMemory:
         """Its `send_request` and `lookup` go to the client."""
         api = build_api(self.agent, runtime_config("c1", acl_enabled=True))
         self.agent.reader = server.reader
-        self.http.cache = ResponseCache(api, self.agent, str)
+        self.http.serve(api)
 
     def change_server(self) -> None:
         """Sends further calls to a server with the same state, which knows no channel."""

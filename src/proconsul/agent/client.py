@@ -35,6 +35,7 @@ from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.reads.leader_route import LeaderRoute
 from proconsul.reads.views.health import HealthViews
 from proconsul.reads.views.route import ViewRoute
 from proconsul.rpc import methods
@@ -96,7 +97,10 @@ class ClientCore:
         self.wan: GossipPool | None = None
         self.federation: Federation | None = None
         self._scope = TaskScope("client")
-        self._calls = ServerCalls(config, self.router, self.pool, metrics, limit, self._scope)
+        leader = LeaderRoute(identity.datacenter, self.router, self.pool, self.lan.member_count)
+        self._calls = ServerCalls(
+            config, self.router, self.pool, metrics, limit, self._scope, leader
+        )
         self._call = self._calls.call
         self.reader: ConditionalReader = self._calls
         self._failed_servers: dict[str, str] = {}
@@ -107,7 +111,7 @@ class ClientCore:
         self.views: HealthViews | None = None
         if config.use_streaming_backend:
             fetch = partial(self._ask_servers, methods.HEALTH_SERVICE_NODES)
-            route = ViewRoute(identity.datacenter, self.router, self.pool, self.lan.member_count)
+            route = ViewRoute(identity.datacenter, self.router, self.pool, leader)
             self.views = HealthViews(
                 identity.datacenter, route.send, fetch, self._scope, config.blocking
             )
@@ -263,7 +267,16 @@ class ClientCore:
 
     def contact_if_unchanged(self, dependencies: Dependencies) -> tuple[bool, int] | None:
         """Returns the age of the views. The server ends or replaces a view whose permissions change."""
-        return None if self.views is None else self.views.contact(dependencies.request.datacenter)
+        request = dependencies.request
+        contact = None if self.views is None else self.views.contact(request.datacenter)
+        if contact is None or dependencies.authorizer is None:
+            return contact
+        # With `?cached`, `Age` is 0 only with a leader, and the view keeps the permissions for an outage.
+        try:
+            is_same = self.acl.known(request.token) is dependencies.authorizer
+        except ProconsulError:
+            return None
+        return contact if is_same and contact[0] else None
 
     @staticmethod
     def state_version() -> None:

@@ -14,12 +14,12 @@ from functools import partial
 from typing import Any, cast
 
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.leader_route import LeaderRoute
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.base import decode, encode
+from proconsul.reads.leader_route import LeaderRoute
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.client.pool import ConnectionPool, Finish
@@ -49,6 +49,7 @@ class ServerCalls:
         metrics: Metrics,
         limit: CallLimit,
         scope: TaskScope,
+        leader: LeaderRoute,
     ) -> None:
         self._datacenter, self._hold_s = (
             config.identity.datacenter,
@@ -59,7 +60,7 @@ class ServerCalls:
         self._metrics, self._limit, self._blocking = metrics, limit, config.blocking
         self._clock = asyncio.get_running_loop().time
         self._failures, self._rng = LogDeduplicator(), random.SystemRandom()
-        self.leader = LeaderRoute(self._datacenter, router, pool)
+        self.leader = leader
         self.servers_changed = asyncio.Event()
         """Set it when a server appears."""
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
-from proconsul.interfaces.http.api import Route
+from proconsul.interfaces.http.api import HandlerResult, Route
 from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
-from proconsul.net.http import HttpLimits, HttpServer, RequestHandler
+from proconsul.net.http import HttpLimits, HttpServer, Request
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.http import Http
@@ -47,21 +48,19 @@ class HttpInterface:
         self._api, self._scope = api, scope
         self._watches: Watches | None = None
         self._is_reload = False
-        acls = config.acl.enabled
-        handler: RequestHandler = api
+        handler: Callable[[Request], HandlerResult] = api
         admit = api.admit
         if audit is not None:
             from proconsul.interfaces.http.audit import HttpAudit
 
             audited = HttpAudit(api, audit)
             handler, admit = audited, audited.admit
-        cache = ResponseCache(handler, agent, lambda: agent.tokens.default if acls else "")
+        self._new_cache = partial(ResponseCache, handler, agent, lambda: agent.tokens.default)
         self._server = HttpServer(
-            cache,
+            self._new_cache(),
             admit=admit,
             spools=api.spools,
             is_authorized=api.is_known_to_restore,
-            batch_policy=cache,
             metrics=agent.metrics,
             limits=_limits(config),
         )
@@ -88,6 +87,7 @@ class HttpInterface:
     def reload(self, config: AgentConfig) -> None:
         """Applies those of the settings that a reload may change."""
         self._api.config = with_reloaded(self._api.config, config)
+        self._server.handler = self._new_cache()  # responses may depend on the settings
         self._server.limits = _limits(config)
 
     async def aclose(self) -> None:

@@ -30,8 +30,8 @@ from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
 from proconsul.raft.store import LmdbStore, MemoryStore
 from proconsul.raft.transport import Transport as RaftTransport
+from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.client.direct_dialer import DirectDialer
-from proconsul.rpc.conditional import ConditionalReads
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.table import EndpointTable, Method, RequestT, ResponseT
@@ -174,7 +174,11 @@ class Server:
         self._forwarder = self._make_forwarder()
         self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
         self.conditional_reads = ConditionalReads(
-            self._forwarder, self.routes.request_limits, self.context.consistent_read, self._scope
+            self._forwarder,
+            self.routes.request_limits,
+            self.context.consistent_read,
+            self._scope,
+            self.context.metrics,
         )
         self.context.roles.on_promotion = self._primary_changed
         self.port = ServerPort(

@@ -8,12 +8,13 @@ This is not for blocking queries, which wait for a change (`rpc.blocking`).
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Protocol
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Method
 
 
@@ -34,7 +35,8 @@ class Dependencies:
 
     method: Method
     request: Any
-    authorizer: Authorizer
+    authorizer: Authorizer | None
+    """None if the server of a view checks the token."""
     watch: Validator
     index: int | None
     """The index of the response; None if it also depends on rows that the watch does not know."""
@@ -50,19 +52,23 @@ class Dependencies:
         """True if the response follows from exactly one call with one query."""
         return self._calls == self._watches == 1
 
-    @property
-    def circumstances(self) -> Hashable:
-        """Everything that `Forwarder.still_holds` looks at."""
+    def compact(self) -> None:
+        """Drops the fields of the request that no validation needs, since they may take much memory."""
         request = self.request
-        datacenter = getattr(request, self.method.datacenter_field, "")
-        return self.method.name, datacenter, request.allow_stale, request.token, id(self.authorizer)
+        self.request = DCSpecificRequest(
+            datacenter=request.datacenter,
+            token=request.token,
+            allow_stale=request.allow_stale,
+            max_stale_duration_ns=request.max_stale_duration_ns,
+            require_consistent=request.require_consistent,
+        )
 
     def read(self, watch: Validator, index: int | None) -> None:
         """Notes the watch of a query and the index of its response."""
         self._watches += 1
         self.watch, self.index = watch, index
 
-    def called(self, method: Method, request: Any, authorizer: Authorizer) -> None:
+    def called(self, method: Method, request: Any, authorizer: Authorizer | None) -> None:
         """Notes a call that this agent has answered from its own state or from a view."""
         self._calls += 1
         self.method, self.request, self.authorizer = method, request, authorizer
@@ -78,9 +84,10 @@ def current() -> Dependencies | None:
 
 
 @contextmanager
-def collecting() -> Iterator[Dependencies]:
-    """Yields the dependencies of the request that is answered in the meantime."""
-    dependencies = Dependencies()
+def collecting(dependencies: Dependencies | None = None) -> Iterator[Dependencies]:
+    """Yields the dependencies of the request that is answered in the meantime. Continues the given ones."""
+    dependencies = dependencies or Dependencies()
+    dependencies.is_open = True
     before = _current.set(dependencies)
     try:
         yield dependencies

@@ -61,6 +61,13 @@ class TaggedRead(Struct, frozen=True, gc=False):
     body: bytes
     etag: bytes
 
+    def is_confirmed_by(self, outcome: Revalidated) -> bool:
+        """Returns True if the response is unchanged. Consul sends the whole of it even then."""
+        return outcome == NOT_MODIFIED or (
+            isinstance(outcome, bytes)
+            and etag_of(self.method.name, self.body, [outcome]) == self.etag
+        )
+
 
 class ConditionalReader(Protocol):
     """Makes reads that neither block nor allow stale data. Use it only while no rate limit counts calls."""

@@ -29,7 +29,6 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.limits import RequestLimits
-from proconsul.rpc.read_batching import ReadBatcher
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Routing
@@ -154,7 +153,6 @@ class Forwarder:
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics, config.blocking)
         self._encoder = Encoder(CACHE_S)
-        self._batcher = ReadBatcher()
         self._forwarded_queries = ByteBudget[Hashable](config.queries_max)
         self._admission = Admission(
             self._known_authorizer, server.resolve_token_later, acls=config.acls
@@ -466,16 +464,13 @@ class Forwarder:
         send: SendBody,
         source: tuple[str, int] | None,
     ) -> Awaitable[bytes]:
-        """Returns the response to `send(body)`. Equal reads that do not block share a request."""
+        """Returns the response to `send(body)`."""
         if not method.is_read:
             datacenter = getattr(request, method.datacenter_field) or self._config.datacenter
             self._check_write(datacenter, request)
-        if getattr(request, "min_query_index", 0):
-            return self._blocking(send, body, source) if client.get() else send(body)
-        if method.is_random or not method.is_read:
-            return send(body)
-        etag = body.etag if isinstance(body, ConditionalBody) else b""
-        return self._batcher.read((method.name, body + etag), partial(send, body))
+        if getattr(request, "min_query_index", 0) and client.get():
+            return self._blocking(send, body, source)
+        return send(body)
 
     async def _blocking(self, send: SendBody, body: bytes, source: tuple[str, int] | None) -> bytes:
         """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""

@@ -126,8 +126,6 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """True if the server's limits for values and transactions apply to a request, too."""
     lists_own_links: bool = False
     """True if any token may send a long request, because it lists the token's policies or roles."""
-    is_random: bool = False
-    """True if equal requests get different responses, which spread the load."""
 
     @override
     def __repr__(self) -> str:

@@ -1,7 +1,7 @@
 """Runs work once for all callers that want its result, like Go's `x/sync/singleflight`.
 
-A caller may get the result of work that began before its call. If that is too old for it, as for a forwarded
-read, requests must be batched instead (`rpc.read_batching`).
+A caller may get the result of work that began before its call. That is too old for a read that must see all
+earlier writes.
 """
 
 from __future__ import annotations

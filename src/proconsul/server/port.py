@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from proconsul.net.stream import PushStream
     from proconsul.net.tls_config import TlsContexts
     from proconsul.raft.node import RaftNode
-    from proconsul.rpc.conditional import ConditionalReads
+    from proconsul.reads.tags import ConditionalReads
     from proconsul.rpc.forward import Forwarder
     from proconsul.server.context import ServerContext
     from proconsul.server.network import WanTunnel

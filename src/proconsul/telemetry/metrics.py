@@ -51,18 +51,6 @@ class Aggregate:
         self.greatest = -math.inf
         self.recent: deque[float] | None = deque(maxlen=RECENT_VALUES) if keep_recent else None
 
-    def ingest(self, value: float, times: int = 1) -> None:
-        """Adds a value as often as `times` says. The quantiles count it only once."""
-        self.count += times
-        self.sum += value * times
-        self.squares += value * value * times
-        if value < self.least:  # noqa: PLR1730 - several times faster than `min`
-            self.least = value
-        if value > self.greatest:  # noqa: PLR1730
-            self.greatest = value
-        if self.recent is not None:
-            self.recent.append(value)
-
     def ingest_all(self, values: list[float]) -> None:
         """Adds all `values`. The list must not be empty."""
         count, total, squares = len(values), sum(values), sum(map(operator.mul, values, values))
@@ -100,10 +88,6 @@ class Series:
     def __init__(self, aggregate: Aggregate) -> None:
         self._aggregate = aggregate
         self.pending: list[float] = []
-
-    def add(self, value: float, times: int) -> None:
-        """Adds a value as often as `times` says, without batching."""
-        self._aggregate.ingest(value, times)
 
     def aggregate(self) -> Aggregate:
         """Returns the aggregate of all values so far."""
@@ -153,7 +137,7 @@ class Metrics:
     def incr(self, name: str, value: float = 1, labels: Labels = ()) -> None:
         """Adds `value` to a counter."""
         if (recorded := recording.current()) is not None and recorded.has_capacity:
-            recorded.counters.append((self._count, name, value, labels))
+            recorded.counters.append((self.incr, name, value, labels))
         # The usual case is written out here and in `sample`, because each write records seven values.
         key, interval = (name, labels) if labels else name, self._current
         series = interval.counters.get(key)
@@ -166,7 +150,7 @@ class Metrics:
     def sample(self, name: str, value: float, labels: Labels = ()) -> None:
         """Records one value. Consul's timers are in milliseconds."""
         if (recorded := recording.current()) is not None and recorded.has_capacity:
-            recorded.timers.append((self._record, name, labels))
+            recorded.timers.append((self.sample, name, labels))
         key, interval = (name, labels) if labels else name, self._current
         series = interval.samples.get(key)
         if series is None or not interval.start <= self._wall() < self._ends:
@@ -263,12 +247,6 @@ class Metrics:
             for shown in self.names.of(name, is_gauge=is_gauge)
         ]
         return [show(*row) for row in sorted(rows, key=operator.itemgetter(0, 1))]
-
-    def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
-        self._counter((name, labels) if labels else name).add(value, times)
-
-    def _record(self, name: str, value: float, labels: Labels, times: int) -> None:
-        self._timer((name, labels) if labels else name).add(value, times)
 
     def _counter(self, key: _Key) -> Series:
         counters = self._interval().counters

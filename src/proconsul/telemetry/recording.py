@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import TypeAlias
 
 Labels: TypeAlias = tuple[tuple[str, str], ...]
-_Count: TypeAlias = Callable[[str, float, Labels, int], None]
+_Count: TypeAlias = Callable[[str, float, Labels], None]
 
 ENTRIES_MAX = 256
 """A request counts a handful of things, but a blocking query may count for minutes."""
@@ -17,7 +17,7 @@ ENTRIES_MAX = 256
 class MetricsRecording:
     """Counters and timers, each with the function that counts it."""
 
-    __slots__ = ("counters", "is_open", "timers")
+    __slots__ = ("__weakref__", "counters", "is_open", "timers")
 
     def __init__(self) -> None:
         self.counters: list[tuple[_Count, str, float, Labels]] = []
@@ -30,12 +30,12 @@ class MetricsRecording:
         """True if another entry may be added."""
         return self.is_open and len(self.counters) + len(self.timers) < ENTRIES_MAX
 
-    def repeat(self, took_ms: float, times: int = 1) -> None:
-        """Counts everything again, for `times` requests. Each timer gets the duration `took_ms`."""
+    def repeat(self, took_ms: float) -> None:
+        """Counts everything again. Each timer gets the duration `took_ms`."""
         for count, name, value, labels in self.counters:
-            count(name, value, labels, times)
+            count(name, value, labels)
         for count, name, labels in self.timers:
-            count(name, took_ms, labels, times)
+            count(name, took_ms, labels)
 
     def only(self, prefixes: tuple[str, ...]) -> MetricsRecording:
         """Returns the entries whose names begin with one of `prefixes`."""

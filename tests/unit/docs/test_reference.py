@@ -73,7 +73,7 @@ LIMITS = [
         "net.http.limits:HttpLimits().unsent_bytes_max",
         256 * MIB,
     ),
-    ("Responses that are kept", "32 MiB", "interfaces.http.response_cache:BYTES_MAX", 32 * MIB),
+    ("Responses that are kept", "48 MiB", "interfaces.http.response_cache:BYTES_MAX", 48 * MIB),
     ("Questions that wait", "2,048", "net.dns_server:TASKS_MAX", 2048),
     ("TCP connections", "1,024", "net.dns_server:STREAMS_MAX", 1024),
     ("TCP connections", "256", "net.dns_server:STREAMS_PER_CLIENT_MAX", 256),

@@ -154,27 +154,6 @@ async def test_followers_forward_and_serve_stale_reads_once_in_step() -> None:
     assert forwarder.try_call(methods.KVS_GET, stale) is None
 
 
-@pytest.mark.parametrize(
-    ("method", "request_", "sent"),
-    [
-        (methods.KVS_GET, HERE, 2),
-        (methods.KVS_GET, kv.KeyRequest(datacenter="dc1", key="a", min_query_index=3), 5),
-        (methods.KVS_APPLY, LOCAL_WRITE, 5),
-    ],
-    ids=["read", "blocking query", "write"],
-)
-async def test_only_reads_that_do_not_block_share_a_request(
-    method: Method, request_: Any, sent: int
-) -> None:
-    server = FakeServer(
-        led_by=server_at("s1"), outcomes=[encode(RESPONSE if method.is_read else True)]
-    )
-    server.before_send = lambda _: asyncio.sleep(0.001)
-    forwarder = new_forwarder(server)
-    await asyncio.gather(*(forwarder.call(method, request_) for _ in range(5)))
-    assert len(server.sent) == sent
-
-
 async def test_without_a_leader_calls_are_held_and_then_refused() -> None:
     server = FakeServer()
     forwarder = new_forwarder(server, hold_s=0.05)
@@ -561,20 +540,6 @@ async def test_other_errors_may_precede_that_of_an_unknown_token() -> None:
             await forwarder.call(methods.KVS_GET, request)
 
 
-async def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> (
-    None
-):
-    async def sent(method: Method, request: Any, response: Any) -> int:
-        server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(response)])
-        server.before_send = lambda _: asyncio.sleep(0.001)
-        forwarder = new_forwarder(server)
-        await asyncio.gather(*(forwarder.call(method, request) for _ in range(10)))
-        return len(server.sent)
-
-    assert await sent(methods.KVS_GET, THERE, RESPONSE) == 2
-    assert await sent(methods.KVS_APPLY, WRITE, True) == 10
-
-
 async def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[BusyError("busy")])
     with pytest.raises(BusyError):
@@ -591,16 +556,3 @@ async def test_calls_of_other_agents_count_against_the_request_limits(
     assert await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
     with pytest.raises(errors.RetryLaterError):
         await forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER)
-
-
-async def test_equal_reads_are_not_refused_because_their_sender_has_no_capacity_for_the_response() -> (
-    None
-):
-    outcomes: list[bytes | Exception] = [encode(RESPONSE), BusyError("busy"), encode(RESPONSE)]
-    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)
-    server.before_send = lambda _: asyncio.sleep(0.001)
-    forwarder = new_forwarder(server)
-    calls = (forwarder.call(methods.KVS_GET, THERE) for _ in range(4))
-    assert [
-        result == RESPONSE for result in await asyncio.gather(*calls, return_exceptions=True)
-    ] == [True, False, True, True]

@@ -48,10 +48,10 @@ from proconsul.interfaces.http.responses import (
     redirect,
     text_response,
 )
-from proconsul.interfaces.http.revalidation import exchange_for
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.reads.agent_cache.types import CacheType
+from proconsul.reads.exchange import announce_read
 from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
@@ -302,15 +302,16 @@ class HttpApi:
 
         With `heed_max_stale`, a response older than `max_stale` is fetched again from the leader.
         With `cache`, the response may come from the agent's cache if the request asks for that.
+        `render` may depend only on the result, the HTTP request, and the configuration.
         """
+        exchange = announce_read(method, request)
         if cache is not None and self.may_use_cache(request):
             return self.cached(cache, request, render)
         out = self.agent.try_rpc(method, request)
         if out is not None and not (heed_max_stale and _too_stale(request, out)):
             return render(out)
-        if (exchange := exchange_for(request)) is not None:
-            return exchange.query(method, request, render)
-        return self._query_later(method, request, render, heed_max_stale=heed_max_stale)
+        call = self.agent.rpc if exchange is None else exchange.call
+        return self._query_later(call, method, request, render, heed_max_stale=heed_max_stale)
 
     def may_use_cache(self, request: Any) -> bool:
         """Returns True if the request has `?cached` and the configuration allows it."""
@@ -331,13 +332,14 @@ class HttpApi:
 
     async def _query_later(
         self,
+        call: Callable[[Method[QueryT, ResponseT], QueryT], Coroutine[Any, Any, ResponseT]],
         method: Method[QueryT, ResponseT],
         request: QueryT,
         render: Callable[[ResponseT], Response],
         *,
         heed_max_stale: bool,
     ) -> Response:
-        out = await self.agent.rpc(method, request)
+        out = await call(method, request)
         return render(await self.within_max_stale(method, request, out) if heed_max_stale else out)
 
     async def within_max_stale(

@@ -1,7 +1,7 @@
 """Records HTTP requests in the audit log. It wraps the API, and is loaded only if `audit` is enabled.
 
 Requests are classified by the route that serves them, so no spelling of a path avoids the log (compare
-CVE-2021-28156). The response cache in front of it stores no denials.
+CVE-2021-28156). The response cache in front of it stores no response that is recorded.
 """
 
 from __future__ import annotations
@@ -121,9 +121,8 @@ class HttpAudit:
             return
         event.status = "" if response is None else str(response.status)
         event.principal = event.principal or self._identify(req)
-        for peer in (req.request.peer, *req.request.sharers):
-            event.request = _describe(req, peer)
-            self._log.record(event)
+        event.request = _describe(req)
+        self._log.record(event)
 
     def _intercept(
         self, method: Method[RequestT, ResponseT], request: RequestT
@@ -161,13 +160,13 @@ def _note_definition(definition: object) -> None:
         event.object = listed_fields(definition)
 
 
-def _describe(req: ApiRequest, peer: tuple[str, int]) -> dict[str, Any]:
+def _describe(req: ApiRequest) -> dict[str, Any]:
     request, is_public = req.request, not req.rest or _PUBLIC_PATH.fullmatch(req.path)
     return {
         "operation": request.method,
         "endpoint": req.path if is_public else req.path.removesuffix(req.rest) + HIDDEN,
         "query_params": {name: req.first(name) or "true" for name in _PARAMETERS if req.has(name)},
-        "remote_addr": host_port(peer) if peer[0] else "@",
+        "remote_addr": host_port(request.peer) if request.peer[0] else "@",
         "user_agent": request.header(b"user-agent"),
         "host": request.header(b"host"),
         "forwarded_for": request.header(b"x-forwarded-for"),

@@ -61,8 +61,6 @@ class ApiRequest:
             return token
         if token := self.request.header(b"x-consul-token"):
             return token
-        if b"authorization" not in self.request.headers:
-            return ""
         scheme, _, value = self.request.header(b"authorization").partition(" ")
         if scheme.lower() == "bearer" and value.strip():
             return value.split()[0]

@@ -5,7 +5,6 @@
 
 from proconsul.net.http.limits import HttpLimits
 from proconsul.net.http.message import Request, Response
-from proconsul.net.http.protocol import Admit, RequestHandler
 from proconsul.net.http.server import HttpServer
 
-__all__ = ["Admit", "HttpLimits", "HttpServer", "Request", "RequestHandler", "Response"]
+__all__ = ["HttpLimits", "HttpServer", "Request", "Response"]

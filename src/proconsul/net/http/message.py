@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from http import HTTPStatus
 
 from proconsul.net.http.spool import Spool
@@ -23,8 +23,8 @@ class Request:
     """
 
     __slots__ = (
-        "body", "content_length", "copies", "headers", "keep_alive", "method", "peer", "prefetched",
-        "received", "sharers", "spool", "target",
+        "body", "content_length", "headers", "headers_read", "keep_alive", "method", "peer", "spool",
+        "target",
     )  # fmt: skip
 
     def __init__(self, method: str, target: bytes, peer: tuple[str, int]) -> None:
@@ -40,17 +40,13 @@ class Request:
         self.content_length = -1
         """The declared length; -1 without one, as for chunked bodies."""
         self.keep_alive = True
-        self.received = b""
-        """The bytes of the request if they arrived whole and alone; otherwise empty."""
-        self.prefetched: object = None
-        """What `BatchPolicy.revalidate` has fetched for this request and its copies."""
-        self.copies = 0
-        """How many equal requests on other connections get the response to this one."""
-        self.sharers: Sequence[tuple[str, int]] = ()
-        """The addresses of those connections."""
+        self.headers_read: set[bytes] | None = None
+        """If this is a set, `header` adds each name that it is asked for."""
 
     def header(self, name: bytes) -> str:
         """Returns the first value of the header `name` (in lower case), or ""."""
+        if self.headers_read is not None:
+            self.headers_read.add(name)
         value = self.headers.get(name)
         return value.decode("latin-1") if value else ""
 

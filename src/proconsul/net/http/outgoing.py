@@ -83,7 +83,7 @@ class Outgoing:
         large = size > CHUNK_BYTES
         if chunks and not large:
             body = b"".join(chunks)
-        head = head_of(response, self._server.date(), size, close=close)
+        head = _head_of(response, self._server.date(), size, close=close)
         if silent:
             self.write(head)
         elif large:
@@ -132,7 +132,7 @@ class Outgoing:
             self.write(b"0\r\n\r\n")
 
 
-def head_of(response: Response, date: bytes, size: int, *, close: bool) -> bytes:
+def _head_of(response: Response, date: bytes, size: int, *, close: bool) -> bytes:
     """Returns everything that precedes a body of `size` bytes."""
     return b"%b%bDate: %b\r\n%bContent-Length: %d\r\n\r\n" % (
         STATUS_LINES[response.status],

@@ -1,8 +1,8 @@
 """One HTTP/1.1 connection. It receives a request, lets the handler answer it, and sends the response.
 
 If a handler returns a `Response`, it is sent within the same callback, without a task. If it returns a
-coroutine, that runs as a task in the server's scope. As pipelining requires, the requests of one connection
-are answered in order. Bytes that arrive in the meantime are
+coroutine, that runs as a task in the server's scope. With a future, a handler waits without a task. As
+pipelining requires, the requests of one connection are answered in order. Bytes that arrive meanwhile are
 kept up to a limit, and then the client has to wait. Large responses are written in chunks, as fast as the
 client receives them.
 """
@@ -12,12 +12,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from typing_extensions import override
 
-from proconsul.net.http.batching import REQUEST_BYTES_MAX
 from proconsul.net.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, not_kept
 from proconsul.net.http.message import Request, Response, plain_error
 from proconsul.net.http.outgoing import Outgoing
@@ -28,14 +28,13 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.http")
 
-RequestHandler: TypeAlias = Callable[[Request], Response | Coroutine[Any, Any, Response]]
+_Result: TypeAlias = Response | Coroutine[Any, Any, Response]
+RequestHandler: TypeAlias = Callable[[Request], _Result | asyncio.Future[_Result]]
 Admit: TypeAlias = Callable[[Request], Response | None]
 """Called after the headers of a request with a body. If it returns a response, the body is refused."""
 
 CHUNK_COST_BYTES = 64
 """The memory of a received chunk in addition to its content."""
-_UNPARSED = Request("GET", b"", ("", 0))
-"""Stands for all requests that are answered without parsing them."""
 _SHUTTING_DOWN = "agent is shutting down"
 LARGE_READ_S = 0.0005
 """The estimated cost of reading up to 256 KiB in the next loop iteration, once a connection resumes."""
@@ -48,7 +47,6 @@ class HttpConnection(asyncio.Protocol):
 
     __slots__ = (
         "_at",
-        "_batched",
         "_chunks",
         "_closing",
         "_counted",
@@ -58,12 +56,9 @@ class HttpConnection(asyncio.Protocol):
         "_outgoing",
         "_paused_reading",
         "_phase",
-        "_prefetched",
-        "_responder",
         "_server",
         "_task",
         "_unread",
-        "_waiters",
         "deadline",
         "is_stream",
     )  # fmt: skip
@@ -83,15 +78,8 @@ class HttpConnection(asyncio.Protocol):
         self._unread = 0
         """The memory of all chunks."""
         self._counted = False
-        self._task: asyncio.Task[Response] | None = None
-        self._batched = b""
-        """The request that waits in `GetBatcher`, or for the response to an equal one."""
-        self._prefetched: object = None
-        """For the batched request, until it is parsed."""
-        self._waiters: dict[HttpConnection, None] = {}
-        """Connections that wait for the response in progress, too."""
-        self._responder: HttpConnection | None = None
-        """The connection that has this one among its waiters."""
+        self._task: asyncio.Future[Any] | None = None
+        """The task or the handler's future that the response in progress waits for."""
         self._paused_reading = False
         self._last = False
         """True if the response in progress is the last."""
@@ -105,14 +93,9 @@ class HttpConnection(asyncio.Protocol):
         return self._incoming.peer[0]
 
     @property
-    def is_open(self) -> bool:
-        """True if a response can still be sent."""
-        return self._outgoing.transport is not None
-
-    @property
     def _busy(self) -> bool:
         """True while a response is being computed or sent."""
-        return self._task is not None or self._outgoing.busy or bool(self._batched)
+        return self._task is not None or self._outgoing.busy
 
     # -- transport callbacks
 
@@ -136,23 +119,14 @@ class HttpConnection(asyncio.Protocol):
         self._outgoing.lost()
         self._server.sent(self)
         self._server.connection_closed(self)
-        (self._responder or self).remove_waiter(self)
-
-    def remove_waiter(self, lost: HttpConnection) -> None:
-        """Reports that this connection or a waiter is lost. The request ends with the last of them."""
-        self._waiters.pop(lost, None)
-        if self.is_open:
-            return
-        if self._task is None:
-            self._release_waiters()
-        elif not self._waiters:
+        if self._task is not None:
             # After its first step: before it, Python would warn that inner coroutines were never awaited.
             asyncio.get_running_loop().call_soon(self._task.cancel)
 
     @override
     def eof_received(self) -> bool:
         self._eof = True
-        if self._task is not None or self._batched:
+        if self._task is not None:
             self.deadline = self._server.now() + self._server.limits.half_close_grace_s
         elif self._closing:
             return self._busy
@@ -180,13 +154,7 @@ class HttpConnection(asyncio.Protocol):
         if self._closing:
             self._discard(data)
             return
-        if not (self._task or self._chunks or self._batched or self._outgoing.busy):
-            batcher, incoming = self._server.batcher, self._incoming
-            is_read = data.startswith(b"GET ") and len(data) <= REQUEST_BYTES_MAX
-            if is_read and batcher and incoming.phase is IDLE:
-                self._batched, self.deadline = data, math.inf
-                batcher.add(self, data)
-                return
+        if not (self._task or self._chunks or self._outgoing.busy):
             if (
                 len(data) < self._server.limits.read_ahead_bytes_max
                 and self._server.scheduler.has_time()
@@ -199,50 +167,6 @@ class HttpConnection(asyncio.Protocol):
         self._count()
         if self._unread >= self._server.limits.read_ahead_bytes_max:
             self._pause_reading()
-
-    # -- equal requests on several connections
-
-    def send_shared(self, response: Response, encoded: bytes) -> None:
-        """Answers the batched request. `encoded` is the whole response, or empty if it is not small."""
-        self._batched, self._responder = b"", None
-        outgoing = self._outgoing
-        if not encoded or self._chunks or self._last or self._eof:
-            self._send(response, _UNPARSED)
-        elif outgoing.transport is not None:
-            self.deadline = self._server.now() + self._server.limits.idle_timeout_s
-            outgoing.transport.write(encoded)
-
-    def parse_batched(
-        self, waiters: Sequence[HttpConnection] = (), prefetched: object = None
-    ) -> asyncio.Task[Response] | None:
-        """Answers the batched request in the ordinary way, and if possible that of `waiters` with it.
-
-        Returns the task that waits for the response, if there is one.
-        """
-        data, self._batched, self._responder = self._batched, b"", None
-        self._prefetched = prefetched
-        for waiter in waiters:
-            if waiter.is_open:
-                self._waiters[waiter] = None
-                waiter._responder = self  # noqa: SLF001 - of the same class
-        if self._server.closing:
-            self._send(plain_error(503, _SHUTTING_DOWN), None)
-        elif not self._closing:
-            self._limit_time()
-            if self._server.scheduler.has_time():
-                self._receive(data, 0)
-            else:
-                self._put_back(data, 0)
-                self._server.continue_later(self)
-                return None
-        if self._task is None:
-            self._release_waiters()
-        return self._task
-
-    def _release_waiters(self) -> None:
-        waiters, self._waiters = self._waiters, {}
-        for connection in waiters:
-            connection.parse_batched()
 
     # -- one request after the other
 
@@ -266,19 +190,9 @@ class HttpConnection(asyncio.Protocol):
 
     def _receive(self, data: bytes, start: int) -> None:
         """Parses up to one request, and begins to answer it if it is complete."""
-        incoming = self._incoming
-        is_alone = not start and not self._chunks and incoming.phase is IDLE
-        end = incoming.feed(data, start)
+        end = self._incoming.feed(data, start)
         if end < len(data):
             self._put_back(data, end)
-        if is_alone and end == len(data) and (request := incoming.complete) and request.keep_alive:
-            request.received, request.copies = data, len(self._waiters)
-            if self._waiters:
-                request.sharers = [waiter._incoming.peer for waiter in self._waiters]  # noqa: SLF001 - same class
-            request.prefetched = self._prefetched
-        else:
-            self._release_waiters()
-        self._prefetched = None
         self._proceed()
         if self._chunks or self._counted:
             self._count()
@@ -364,15 +278,20 @@ class HttpConnection(asyncio.Protocol):
             result = self._server.handler(request)
         except Exception:
             log.exception("handler of %s failed", request.method)
-            forget(request)
-            self._send(plain_error(500), request)
-            return
+            result = plain_error(500)
+        self._respond(request, result)
+
+    def _respond(self, request: Request, result: _Result | asyncio.Future[_Result]) -> None:
         if isinstance(result, Response) and result.stream is None:
             forget(request)
             self._send(result, request)
             return
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
+        if isinstance(result, asyncio.Future):
+            self._task = result
+            result.add_done_callback(partial(self._resume, request))
+            return
         self._task = self._server.scope.spawn("request", throttle(self._finish(result, request)))
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))
@@ -380,9 +299,17 @@ class HttpConnection(asyncio.Protocol):
         if len(request.body) >= COUNTED_BYTES_MIN:
             self._server.count_in_flight(self, len(request.body))
 
-    async def _finish(
-        self, result: Response | Coroutine[Any, Any, Response], request: Request
-    ) -> Response:
+    def _resume(self, request: Request, future: asyncio.Future[_Result]) -> None:
+        if future.cancelled() and not self._server.closing:
+            return  # the connection is lost
+        self._task = None
+        result = plain_error(503, _SHUTTING_DOWN) if future.cancelled() else future.result()
+        if not isinstance(result, Response) and (self._closing or self._server.scope.closed):
+            result.close()
+            result = plain_error(503, _SHUTTING_DOWN)
+        self._respond(request, result)
+
+    async def _finish(self, result: _Result, request: Request) -> Response:
         """Waits for the response and sends it. `_task_done` continues with the next request."""
         try:
             response = result if isinstance(result, Response) else await result
@@ -406,10 +333,9 @@ class HttpConnection(asyncio.Protocol):
             self._closing = self._last or response.close or not request.keep_alive
         return response
 
-    def _task_done(self, task: asyncio.Task[Response]) -> None:
+    def _task_done(self, task: asyncio.Future[Response]) -> None:
         self._task = None
         self._server.count_in_flight(self, 0)
-        self._release_waiters()
         if task.cancelled() or task.exception() is not None:
             self._close()
         elif not self._busy:
@@ -427,9 +353,6 @@ class HttpConnection(asyncio.Protocol):
             self._close()
 
     def _send(self, response: Response, request: Request | None) -> None:
-        if self._waiters and self._server.batcher is not None:
-            self._server.batcher.respond(self._waiters, response)
-            self._waiters = {}
         if self._outgoing.transport is None:
             return
         close = response.close or request is None or not request.keep_alive or self._last
@@ -443,9 +366,8 @@ class HttpConnection(asyncio.Protocol):
             self._finish_request()
         elif outgoing.unfinished:
             self._server.sending(self, response)
-            # Hundreds of tasks may get this response in one loop iteration. `GetBatcher` limits its time
-            # itself.
-            if request is _UNPARSED or self._server.scheduler.has_time():
+            # Hundreds of tasks may get this response in one loop iteration.
+            if self._server.scheduler.has_time():
                 self._send_more()
             else:
                 self._server.continue_later(self)
@@ -532,8 +454,8 @@ class HttpConnection(asyncio.Protocol):
             self._server.scheduler.spend(LARGE_READ_S)
 
     def abort(self) -> None:
-        """Ends the connection immediately, and its request unless waiters wait for it."""
-        if self._task is not None and not self._waiters:
+        """Ends the connection and its request immediately."""
+        if self._task is not None:
             self._task.cancel()
         if self._outgoing.transport is not None:
             self._outgoing.transport.abort()

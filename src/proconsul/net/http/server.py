@@ -14,7 +14,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.net.http.batching import BatchPolicy, GetBatcher
 from proconsul.net.http.limits import HttpLimits
 from proconsul.net.http.message import Request, Response
 from proconsul.net.http.protocol import Admit, HttpConnection, RequestHandler
@@ -44,7 +43,7 @@ class HttpServer:
     Create and use it within a running loop. `handler` is called for each request, in order per connection
     (see `protocol`). `admit` may refuse a body before it is read. If `spools` returns True, a request's body
     is kept in a temporary file (`Request.spool`), and one such file is reserved for requests that
-    `is_authorized` accepts. With `batch_policy`, equal reads are answered together.
+    `is_authorized` accepts.
     """
 
     def __init__(
@@ -55,13 +54,11 @@ class HttpServer:
         admit: Admit | None = None,
         spools: Callable[[Request], bool] | None = None,
         is_authorized: Callable[[Request], bool] = lambda _: False,
-        batch_policy: BatchPolicy | None = None,
         metrics: Metrics | None = None,
     ) -> None:
         self.handler = handler
         self.admit = admit
         self.spools, self.is_authorized = spools, is_authorized
-        self.batcher = None if batch_policy is None else GetBatcher(self, batch_policy)
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")

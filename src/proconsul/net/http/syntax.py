@@ -76,7 +76,9 @@ def parse_fields(section: bytes, fields_max: int) -> dict[bytes, bytes]:
         section, folds = _FOLD.subn(b" ", section)
         if len(found := _FIELD.findall(section)) != lines - folds:
             raise BadRequestError("malformed header")
-    fields = {name.lower(): value.strip() for name, value in reversed(found)}
+    fields = {}
+    for name, value in reversed(found):  # faster than a comprehension, before Python 3.12
+        fields[name.lower()] = value.strip()
     if len(fields) < len(found):
         _check_repeated([(name.lower(), value.strip()) for name, value in found])
     return fields

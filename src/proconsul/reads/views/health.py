@@ -14,7 +14,7 @@ from contextvars import Context
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain.acl.authorizer import NOBODY, Authorizer
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.subscriptions import VIEWS_MAX
 from proconsul.domain.options import ServiceSpecificRequest
@@ -89,9 +89,7 @@ class HealthViews:
         response = run_synchronously(_respond(request, *found))
         if response is None or response is WOULD_WAIT:
             return None
-        if (dependencies := current()) is not None:
-            dependencies.read(ViewVersion(found[1], found[1].serial), response.index)
-            dependencies.called(methods.HEALTH_SERVICE_NODES, request, NOBODY)
+        _note(request, found[1], None)
         return response
 
     async def read(self, request: ServiceSpecificRequest) -> c.IndexedCheckServiceNodes:
@@ -121,7 +119,9 @@ class HealthViews:
             if view.index <= request.min_query_index:
                 return await self._watch(request, channel, view), None
             age_s = 0.0 if channel.known_leader else channel.age_ns(view) / 1e9
-            response = await _respond(request, channel, view)
+            serial, response = view.serial, await _respond(request, channel, view)
+            if response and authorizer and is_hit and not age_s and serial == view.serial:
+                _note(request, view, authorizer)
         elif is_hit and authorizer is not None and view.authorizer is authorizer:
             age_ns = channel.age_ns(view)
             response, age_s = await _select(request, view, (False, age_ns)), age_ns / 1e9
@@ -235,6 +235,13 @@ def _is_eligible(request: ServiceSpecificRequest) -> bool:
         or request.merge_central_config
         or request.peer_name
     )
+
+
+def _note(request: ServiceSpecificRequest, view: View, authorizer: Authorizer | None) -> None:
+    """Notes that the response follows from the view as it is now."""
+    if (dependencies := current()) is not None:
+        dependencies.read(ViewVersion(view, view.serial), view.index)
+        dependencies.called(methods.HEALTH_SERVICE_NODES, request, authorizer)
 
 
 async def _first_rows(channel: ViewChannel, view: View) -> None:

@@ -67,8 +67,8 @@ PREPARED_QUERY_LIST = Method("PreparedQuery.List", o.DCSpecificRequest, q.Indexe
 PREPARED_QUERY_EXPLAIN = Method("PreparedQuery.Explain",
     q.PreparedQueryExecuteRequest, q.PreparedQueryExplainResponse, timer="consul.prepared-query.explain")
 PREPARED_QUERY_EXECUTE = Method("PreparedQuery.Execute",
-    q.PreparedQueryExecuteRequest, q.PreparedQueryExecuteResponse, is_random=True,
+    q.PreparedQueryExecuteRequest, q.PreparedQueryExecuteResponse,
     timer="consul.prepared-query.execute")
 PREPARED_QUERY_EXECUTE_REMOTE = Method("PreparedQuery.ExecuteRemote",
-    q.PreparedQueryExecuteRemoteRequest, q.PreparedQueryExecuteResponse, is_random=True,
+    q.PreparedQueryExecuteRemoteRequest, q.PreparedQueryExecuteResponse,
     timer="consul.prepared-query.execute_remote")

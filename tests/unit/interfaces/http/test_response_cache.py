@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import tracemalloc
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,14 +24,16 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.kv.types import KeyRequest
 from proconsul.domain.log.messages import MessageType
-from proconsul.interfaces.http.response_cache import ENTRY_FRACTION, REQUEST_BYTES_MAX
+from proconsul.interfaces.http import response_cache
+from proconsul.interfaces.http.response_cache import KEY_BYTES_MAX
+from proconsul.reads.cache import ENTRY_FRACTION
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import collecting
 from proconsul.settings.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
 from proconsul.telemetry.recording import record_metrics
 from tests.support.endpoint_support import registration
-from tests.support.http_in_memory import HttpInMemory
+from tests.support.http_in_memory import HttpInMemory, read_request
 
 POLICY = "5a000000-0000-0000-0000-000000000001"
 
@@ -164,8 +169,8 @@ async def test_a_follower_reports_the_present_age_of_a_stale_response() -> None:
 @pytest.mark.parametrize(
     "path",
     [
-        "/v1/kv/k?consistent", "/v1/kv/k?index=5&wait=1ms", "/v1/kv/k?dc=dc2", "/v1/kv/k?index=x",
-        "/v1/operator/raft/configuration", "/v1/kv/" + "k" * REQUEST_BYTES_MAX,
+        "/v1/session/list", "/v1/kv/k?index=5&wait=1ms", "/v1/kv/k?dc=dc2", "/v1/kv/k?index=x",
+        "/v1/operator/raft/configuration", "/v1/kv/" + "k" * KEY_BYTES_MAX,
     ],
 )  # fmt: skip
 async def test_some_responses_are_never_cached(path: str) -> None:
@@ -190,7 +195,10 @@ async def test_a_cached_response_counts_like_any_other() -> None:
         await _twice(http, path)
         before = counts()
         assert http.lookup(path) is not None
-        assert counts() == {name: count // 2 * 3 for name, count in before.items()}
+        assert counts() == {name: count // 2 * 3 for name, count in before.items()} | {
+            "consul.read_cache.miss": 2,
+            "consul.read_cache.hit": 1,
+        }
         assert "consul.api.http" in before
         assert "consul.catalog.service.query" in before
 
@@ -204,7 +212,7 @@ async def test_memory_is_bounded_and_the_least_recently_used_response_is_evicted
         for number in range(200):
             await _twice(http, f"/v1/kv/k?{number}")
             assert http.lookup("/v1/kv/k") is not None
-        assert 10 < len(http.cache) < 100
+        assert 10 < len(http.cache) < 110
         assert http.lookup("/v1/kv/k?0") is None
         assert http.lookup("/v1/kv/k?199") is not None
 
@@ -224,39 +232,52 @@ async def test_work_that_a_request_leaves_behind_changes_nothing_about_its_respo
         assert (dependencies.watch, counted.counters) == (watch, counters)
 
 
-@pytest.mark.parametrize(
-    ("path", "is_shared"),
-    [
-        ("/v1/kv/index%20of", True),
-        ("/v1/health/service/web?passing&consistent&dc=dc2", True),
-        ("/v1/kv/k?wait=1s&index=5", False),
-        ("/v1/kv/k?%69ndex=5", False),
-        ("/v1/catalog/nodes?near=_ip", False),
-        ("/v1/health/service/web?cached", False),
-        ("/v1/query/shuffled/execute", False),
-    ],
-)
-async def test_equal_requests_share_a_response_unless_it_waits_or_differs(
-    path: str, is_shared: bool
-) -> None:
+@pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?consistent"])
+async def test_a_tracing_header_does_not_defeat_the_cache(path: str) -> None:
     http = HttpInMemory()
-    assert http.cache.may_share(http.received(path, "")) == is_shared
+    for number in range(10):
+        request = read_request(path, port=1000 + number)
+        request.headers[b"traceparent"] = b"%d" % number
+        await http.send(request)
+    assert http.evaluations == 2
+    samples = http.metrics.summary()["Samples"]
+    assert [row["Count"] for row in samples if row["Name"] == "consul.api.http"] == [10]
+
+
+async def test_a_response_is_not_stored_if_its_handler_reads_a_header_outside_the_key() -> None:
+    http: Any = HttpInMemory()
+    api = http.api
+    http.api = lambda request: request.header(b"accept-language") or api(request)
+    await _twice(http, "/v1/kv/k")
+    assert len(http.cache) == 0
+
+
+def test_handlers_read_headers_only_by_the_method_that_notes_them() -> None:
+    files = Path(response_cache.__file__).parent.rglob("*.py")
+    direct = [file.name for file in files if re.search(r"request\.headers\b", file.read_text())]
+    assert direct == ["response_cache.py"]
+
+
+async def test_reads_that_never_repeat_evict_nothing() -> None:
+    http = HttpInMemory(bytes_max=100_000)
+    await _twice(http, "/v1/kv/k")
+    for number in range(200):
+        await http.send_request(f"/v1/kv/{number}")
+    assert http.lookup("/v1/kv/k") is not None
 
 
 @pytest.mark.parametrize(
-    ("path", "waits_together"),
-    [
-        ("/v1/kv/k?index=5", True),
-        ("/v1/health/service/web?wait=1s&index=5&passing", True),
-        ("/v1/kv/index=5", False),
-        ("/v1/kv/k?index=0", False),
-        ("/v1/catalog/nodes?index=5&near=_ip", False),
-        ("/v1/catalog/nodes?index=5&%6eear=_ip", False),
-        ("/v1/health/service/web?cached&index=5", False),
-    ],
+    "path", ["kv/k", "health/service/web?" + "tag=ab&" * 40], ids=["key", "tags"]
 )
-async def test_equal_blocking_queries_wait_together_unless_their_responses_differ(
-    path: str, waits_together: bool
-) -> None:
-    http = HttpInMemory()
-    assert http.cache.may_wait_together(http.received(path, "")) == waits_together
+async def test_a_full_cache_takes_about_the_memory_of_its_limit(path: str) -> None:
+    http = HttpInMemory(bytes_max=500_000)
+    await _twice(http, f"/v1/{path}")
+    tracemalloc.start()
+    try:
+        for number in range(300):
+            await _twice(http, f"/v1/{path}{number}")
+        full = tracemalloc.get_traced_memory()[0]
+        del http.cache
+        assert 250_000 < full - tracemalloc.get_traced_memory()[0] < 600_000
+    finally:
+        tracemalloc.stop()

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.net.http import HttpServer, Response
-from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
 from tests.unit.net.http.http_world import World, response, serving
@@ -345,30 +344,3 @@ async def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() ->
     connection.connection_lost(None)
     await until(lambda: begun == [True] and len(server.scope) == 0)
     await server.aclose(0)
-
-
-async def test_only_a_request_that_arrives_whole_and_alone_is_served_without_parsing() -> None:
-    async with serving() as (world, server, connect):
-        known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
-        server.batcher = GetBatcher(
-            server,
-            Mock(lookup=lambda _: {known: Response(200, b"recalled")}, revalidate=lambda *_: False),
-        )
-        reader, writer = await connect()
-
-        async def responses(*parts: bytes) -> list[bytes]:
-            for part in parts:
-                writer.write(part)
-                await asyncio.sleep(0.02)
-            return [(await response(reader))[1] for _ in range(b"".join(parts).count(b"GET"))]
-
-        assert await responses(known) == [b"recalled"]
-        assert await responses(known[:9], known[9:]) == [b"/known|"]
-        assert world.requests[-1].received == b""
-        assert await responses(known + known) == [b"/known|", b"/known|"]
-        other = known.replace(b"known", b"other")
-        assert await responses(other) == [b"/other|"]
-        assert world.requests[-1].received == other
-        put = b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(known)
-        assert await responses(put, known) == [b"/a|" + known]
-        assert await responses(known) == [b"recalled"]

@@ -14,7 +14,8 @@ from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.subscriptions import ChannelEvents, ChannelRequest
-from proconsul.reads.views.route import MEMBERS_MAX, ViewRoute
+from proconsul.reads.leader_route import MEMBERS_MAX, LeaderRoute
+from proconsul.reads.views.route import ViewRoute
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.errors import DeadlineError
@@ -37,7 +38,7 @@ async def polled(*, members: int = 3, consul: str = "", silent: str = "") -> lis
         return encode(ChannelEvents(is_open=True, leader="s2"))
 
     pool: Any = SimpleNamespace(rpc=rpc)
-    route = ViewRoute("dc1", router, pool, lambda: members)
+    route = ViewRoute("dc1", router, pool, LeaderRoute("dc1", router, pool, lambda: members))
     for _ in range(4):
         with suppress(ProconsulError):
             await route.send(methods.SUBSCRIPTION_POLL, ChannelRequest(datacenter="dc1"), 0)
@@ -90,5 +91,6 @@ async def test_a_server_without_a_leader_is_left_only_for_one_with_a_leader(
         if is_forwarded:
             await CrossDatacenter(peers, Metrics()).send(method, "dc1", request, b"")
         else:
-            await ViewRoute("dc1", router, peers, lambda: 3).send(method, request, 0)
+            leader = LeaderRoute("dc1", router, peers, lambda: 3)
+            await ViewRoute("dc1", router, peers, leader).send(method, request, 0)
     assert "".join(nodes) == expected

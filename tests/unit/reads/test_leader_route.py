@@ -9,10 +9,10 @@ from typing import Any, cast
 
 import pytest
 
-from proconsul.agent.leader_route import LeaderRoute
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.base import encode
+from proconsul.reads.leader_route import LeaderRoute
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.errors import DeadlineError
 from proconsul.runtime.scope import TaskScope
@@ -30,7 +30,7 @@ class Servers:
             router.add_server(
                 AREA_LAN, ServerMeta(name, name, "dc1", (name, 1), is_proconsul=name != "consul")
             )
-        self.route = LeaderRoute("dc1", router, cast("Any", self))
+        self.route = LeaderRoute("dc1", router, cast("Any", self), lambda: 3)
 
     async def rpc(self, to: Destination, _method: str, _body: bytes, deadline: float) -> bytes:
         self.requests += 1
@@ -76,3 +76,15 @@ async def test_after_an_election_only_calls_to_a_silent_former_leader_are_given_
     await servers.route_after(100)
     servers.leader, servers.silent = leader, silent
     assert (await servers.route_after(100), servers.aborted) == (route, aborted)
+
+
+async def test_calls_and_views_share_the_leader_and_its_failure(servers: Servers) -> None:
+    servers.route.follow("a")
+    assert await servers.route_after(20) == ""
+    assert await servers.route_after(100) == "a"
+    leader = servers.route.for_views
+    assert leader is not None
+    servers.route.failed(leader)
+    assert await servers.route_after(100) == "a"
+    servers.route.follow("a")
+    assert servers.route.for_views is None

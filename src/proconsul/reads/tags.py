@@ -7,16 +7,13 @@ under the tag. While they hold, by the rules of ADR 11, the tag is confirmed wit
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
-from weakref import WeakValueDictionary
-
-from msgspec import Struct
 
 from proconsul.domain.base import decode
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.stream import PeerInfo
+from proconsul.reads.cache import Entry, ValidatedCache
 from proconsul.rpc import etag as tags
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dependencies import Dependencies, collecting
@@ -27,27 +24,14 @@ from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scheduler import checkpoint, throttle
 from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.recording import MetricsRecording, record_metrics
 from proconsul.util.errors import ProconsulError
-from proconsul.util.sized_lru import SizedLru
 
-BYTES_MAX, ENTRY_COST_BYTES = 24 << 20, 1024
-"""The memory of all entries, and of one in addition to its request."""
+BYTES_MAX = 32 << 20
+"""The memory of all tags."""
 _OF_READS = tuple(f"consul.{part}." for part in ("rpc", "health", "catalog"))
 """The metrics in which a confirmed read counts like any other."""
-
-
-class _Family(Struct, eq=False, weakref=True):
-    """Reads that depend on the same leadership and permissions, and count in the same metrics."""
-
-    dependencies: Dependencies
-    counted: MetricsRecording
-
-
-class _Entry(Struct):
-    family: _Family
-    is_current: Callable[[int | None], bool]
-    index: int | None
 
 
 class ConditionalReads:
@@ -59,22 +43,22 @@ class ConditionalReads:
         limits: RequestLimits,
         consistent_read: Callable[[], Awaitable[None]],
         scope: TaskScope,
+        metrics: Metrics,
     ) -> None:
         """`consistent_read()` returns once a quorum has confirmed that this server leads."""
         self._forwarder, self._limits = forwarder, limits
         self._consistent_read, self._scope = consistent_read, scope
-        self._entries = SizedLru[bytes, _Entry](BYTES_MAX)
-        self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
-        self._unverified: list[tuple[bytes, _Entry, Callable[[bool], None]]] = []
+        self._cache = ValidatedCache[Dependencies]("tags", BYTES_MAX, metrics)
+        self._unverified: list[tuple[bytes, Entry[Dependencies], Callable[[bool], None]]] = []
         """The `consistent` reads that wait for the next round with the quorum."""
         self._is_verifying = False
 
     def confirm(self, etag: bytes, done: Callable[[bool], None]) -> None:
         """Calls `done` with True if the read would return the response with this tag; False if unknown."""
-        entry = self._entries.get(etag)
+        entry = self._cache.get(etag)
         if entry is None or self._scope.closed:
             done(False)
-        elif not entry.family.dependencies.request.require_consistent:
+        elif not entry.value.request.require_consistent:
             done(self._check(etag, entry))
         else:
             self._unverified.append((etag, entry, done))
@@ -133,34 +117,24 @@ class ConditionalReads:
     ) -> bool:
         if not dependencies.are_complete or len(body) > tags.REQUEST_BYTES_MAX:
             return False
-        request = dependencies.request
-        if request.allow_stale:  # the response also tells its age
+        if dependencies.request.allow_stale:  # the response also tells its age
             return False
-        counted, size = counted.only(_OF_READS), ENTRY_COST_BYTES + len(body)
-        key = dependencies.circumstances, request.require_consistent, *counted.counters
-        if (family := self._families.get(key)) is None:
-            # Only the route and the token are checked later, and other fields may take much memory.
-            dependencies.request = DCSpecificRequest(
-                datacenter=request.datacenter,
-                token=request.token,
-                require_consistent=request.require_consistent,
-            )
-            family = self._families[key] = _Family(dependencies, counted)
-            size += ENTRY_COST_BYTES
-        entry = _Entry(family, dependencies.watch.is_current, dependencies.index)
-        self._entries.put(etag, entry, size)
+        dependencies.compact()
+        self._cache.count_miss()
+        self._cache.put(etag, dependencies, len(body), counted.only(_OF_READS))
         return True
 
-    def _check(self, etag: bytes, entry: _Entry) -> bool:
+    def _check(self, etag: bytes, entry: Entry[Dependencies]) -> bool:
         """Returns True, and counts the read, if all dependencies hold."""
+        dependencies = entry.value
         if (
             not self._limits.enabled  # otherwise the forwarder has to admit each call
-            and self._forwarder.still_holds(entry.family.dependencies)
-            and entry.is_current(entry.index)
+            and self._forwarder.still_holds(dependencies)
+            and dependencies.watch.is_current(dependencies.index)
         ):
-            entry.family.counted.repeat(0.0)
+            self._cache.count_hit(entry)
             return True
-        self._entries.discard(etag)
+        self._cache.discard(etag)
         return False
 
     async def _verify(self) -> None:

@@ -1,4 +1,7 @@
-"""Lets a busy client send calls for the leader straight to it, which saves a follower the forwarding.
+"""Decides when a client calls the leader directly.
+
+A busy client does, which saves a follower the forwarding. Views do if they serve watches with default
+consistency, because a follower learns of a commit some milliseconds after the leader.
 
 This is only a route: a server that does not lead any more forwards or refuses a call as usual. Quiet clients
 stay with the router's server, so that the leader does not need a connection for every agent.
@@ -8,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 from proconsul.cluster.router import Router
@@ -25,16 +29,25 @@ BUSY_CALLS, BUSY_S = 100, 2.0
 """A client is busy if it makes this many calls for the leader within this time."""
 CHECK_S, PING_S = 0.5, 1.0
 """How often a busy client asks who leads, and how long a server has to respond."""
+MEMBERS_MAX = 250
+"""The largest datacenter in which views move to the leader, since all of them move after an election."""
+AVOID_S = 120.0
+"""How long views stay with the router's server after a failure. The leader may be unreachable."""
 
 
 class LeaderRoute:
-    """The leader of the local datacenter, while this client is busy."""
+    """The leader of the local datacenter, as far as this client needs to know it."""
 
-    def __init__(self, datacenter: str, router: Router, pool: ConnectionPool) -> None:
+    def __init__(
+        self, datacenter: str, router: Router, pool: ConnectionPool, members: Callable[[], int]
+    ) -> None:
         self._datacenter, self._router, self._pool = datacenter, router, pool
         self._leader: ServerMeta | None = None
+        self._members, self._views_wait_until = members, -math.inf
+        self._serves_calls = self._serves_views = False
+        """What `_leader` is used for. Calls need `run` to watch it, whereas views have heartbeats."""
         self._used: ServerMeta | None = None
-        """The last value of `_leader`, until a successor is known. Calls may still wait for that server."""
+        """The last server for calls, until a successor is known. Calls may still wait for that server."""
         self._calls = self._failed_checks = 0
         self._counting_since = self._busy_at = -math.inf
         self._became_busy = asyncio.Event()
@@ -47,12 +60,29 @@ class LeaderRoute:
         if self._calls == BUSY_CALLS:
             self._busy_at = now
             self._became_busy.set()
-        return self._leader if now - self._busy_at < 2 * BUSY_S else None
+        return self._leader if self._serves_calls and now - self._busy_at < 2 * BUSY_S else None
+
+    @property
+    def for_views(self) -> ServerMeta | None:
+        """The server for the local datacenter's views, or None if the router should choose."""
+        return self._leader if self._serves_views else None
+
+    def follow(self, node: str) -> None:
+        """Takes the leader's node from the response to a poll. It is "" if the views need no leader."""
+        may_move = asyncio.get_running_loop().time() >= self._views_wait_until
+        self._serves_views = bool(node) and may_move and self._members() <= MEMBERS_MAX
+        if self._serves_views and (self._leader is None or self._leader.node != node):
+            known = self._router.servers(self._datacenter)
+            servers = (server for server in known if server.has(Capability.VIEWS))
+            named = (server for server in servers if server.node == node)
+            self._leader, self._serves_calls = next(named, None), False
 
     def failed(self, server: ServerMeta) -> None:
         """Avoids this server until it is confirmed again."""
         if self._leader is not None and self._leader.name == server.name:
-            self._leader = None
+            if self._serves_views:
+                self._views_wait_until = asyncio.get_running_loop().time() + AVOID_S
+            self._leader, self._serves_calls, self._serves_views = None, False, False
 
     async def run(self) -> None:
         """Follows the leadership for as long as a direct call may be in flight. Never returns."""
@@ -62,20 +92,20 @@ class LeaderRoute:
                 await self._check()
                 await asyncio.sleep(CHECK_S)
             self._became_busy.clear()
-            self._leader = self._used = None
+            self._used, self._serves_calls = None, False
 
     async def _check(self) -> None:
         named, used = await self._ask(), self._used
-        if named == self._leader:
+        if named == self._leader and self._serves_calls:
             return
-        self._leader = None
+        self._serves_calls = False
         if named is None:
             return
         is_replaced = used is not None and used.name != named.name
         if is_replaced:
             self._used = None
         if named.has(Capability.BATCHED_RPC) and await self._responds(named):
-            self._leader = self._used = named
+            self._leader, self._used, self._serves_calls = named, named, True
         if used is not None and is_replaced and not await self._responds(used):
             # A follower would also give up its calls to a former leader, long before their deadline.
             self._router.failed(used)

@@ -1,0 +1,91 @@
+"""The validated cache behind HTTP responses and the leader's entity tags (ADR 36).
+
+Nothing expires and no write invalidates an entry. Its owner validates it before each use, and then reports a
+hit or a miss. Eviction is LRU, and admission follows the doorkeeper of TinyLFU (Einziger et al., 2017).
+This is not the cache of `?cached`, which may return outdated data (`agent.cache`).
+"""
+
+from __future__ import annotations
+
+import mmap
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
+
+from proconsul.telemetry.metrics import Metrics
+from proconsul.telemetry.recording import MetricsRecording
+
+V = TypeVar("V")
+
+ENTRY_COST_BYTES = 1536
+"""The memory of an entry and its dependencies, in addition to its request and its response."""
+ENTRY_FRACTION = 32
+"""An entry may need this part of the memory. A larger one would evict too many others."""
+SLOTS = 1 << 20
+"""How many recent keys the doorkeeper recognises. Two in one slot displace each other."""
+
+
+class Entry(Struct, Generic[V]):
+    """A value, the metrics that each hit repeats, and its memory in bytes."""
+
+    value: V
+    counted: MetricsRecording
+    size: int
+
+
+class ValidatedCache(Generic[V]):
+    """Values by key, in at most `bytes_max` of memory. `name` is the label of its metrics."""
+
+    def __init__(self, name: str, bytes_max: int, metrics: Metrics) -> None:
+        self._labels, self._metrics = (("cache", name),), metrics
+        self._bytes, self._bytes_max = 0, bytes_max
+        self._entries: OrderedDict[Hashable, Entry[V]] = OrderedDict()
+        """The least recently used entry is first."""
+        self._recordings: WeakValueDictionary[Hashable, MetricsRecording] = WeakValueDictionary()
+        """Entries share equal recordings, to save memory."""
+        self._seen = mmap.mmap(-1, SLOTS, mmap.MAP_PRIVATE)
+        """A part of the hash of the last key in each slot. Pages take memory only once they are used."""
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def get(self, key: Hashable) -> Entry[V] | None:
+        """Returns the entry, which still has to be validated; None if there is none."""
+        if (entry := self._entries.get(key)) is not None:
+            self._entries.move_to_end(key)
+        return entry
+
+    def count_hit(self, entry: Entry[V], took_ms: float = 0.0) -> None:
+        """Counts the use of a valid entry, also in the metrics of the read that it replaces."""
+        self._metrics.incr("consul.read_cache.hit", 1, self._labels)
+        entry.counted.repeat(took_ms)
+
+    def count_miss(self) -> None:
+        """Counts a cacheable read that has to be evaluated."""
+        self._metrics.incr("consul.read_cache.miss", 1, self._labels)
+
+    def admit(self, key: Hashable) -> bool:
+        """Notes a key. Returns True if it was noted recently: reads that never repeat must evict nothing."""
+        rest, slot = divmod(hash(key), SLOTS)
+        before, self._seen[slot] = self._seen[slot], 1 + rest % 255
+        return before == self._seen[slot]
+
+    def put(self, key: Hashable, value: V, size: int, counted: MetricsRecording) -> None:
+        """Adds or replaces a value whose messages take `size` bytes, unless it is too large."""
+        self.discard(key)
+        if (size := size + ENTRY_COST_BYTES) * ENTRY_FRACTION > self._bytes_max:
+            return
+        counted = self._recordings.setdefault((*counted.counters, *counted.timers), counted)
+        self._entries[key] = Entry(value, counted, size)
+        self._bytes += size
+        while self._bytes > self._bytes_max:
+            self.discard(next(iter(self._entries)))
+            self._metrics.incr("consul.read_cache.evicted", 1, self._labels)
+
+    def discard(self, key: Hashable) -> None:
+        """Removes an entry, if there is one."""
+        if (entry := self._entries.pop(key, None)) is not None:
+            self._bytes -= entry.size
