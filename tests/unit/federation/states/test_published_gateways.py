@@ -8,7 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.compat.releases import GUARDED
 from proconsul.domain.catalog import types as c
+from proconsul.domain.fields import declared_fields
 from proconsul.federation.states.anti_entropy import are_same
 from proconsul.federation.states.replication import diff
 from proconsul.testing.waiting import until
@@ -58,7 +60,9 @@ def _changed(part: str, field: str, value: Any) -> c.CheckServiceNode:
 @pytest.mark.parametrize("part", ["node", "service"])
 def test_every_field_is_tried_here_or_known_to_be_unused(part: str) -> None:
     tried = {field for owner, field, _ in CHANGES + OTHER_IDENTITIES if owner == part}
-    assert tried == set(getattr(GATEWAY, part).__struct_fields__) - NOT_USED_ELSEWHERE
+    fields = declared_fields(type(getattr(GATEWAY, part)))
+    published = {field.name for field in fields if not field.needs & GUARDED}  # ADR 35
+    assert tried == published - NOT_USED_ELSEWHERE
 
 
 @pytest.mark.parametrize("change", CHANGES + OTHER_IDENTITIES, ids=str)
