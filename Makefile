@@ -30,6 +30,7 @@ help:
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
 	@echo "make docs           the searchable documentation, into build/site"
 	@echo "make references     rewrites docs/reference from the code"
+	@echo "make proto          generates the classes of the .proto files, and the stubs of Envoy's messages"
 	@echo "make screenshots    pictures of the console, into build/screenshots and docs/assets/console"
 	@echo "make lint lock peers format clean"
 
@@ -153,6 +154,10 @@ format: setup
 docs: setup
 	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build
 	@echo "Open build/site/index.html in a browser"
+
+.PHONY: proto
+proto: setup
+	$(BIN)/python -m scripts.proto
 
 .PHONY: references
 references: setup

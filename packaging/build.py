@@ -104,9 +104,11 @@ def prune(libraries: Path) -> None:
     for service in (libraries / "botocore/data").iterdir():
         if service.is_dir() and service.name not in AWS_SERVICES:
             shutil.rmtree(service)
+    # xds-protos requires grpcio for its service stubs, and we use neither.
+    for folder in (libraries / "grpc", *libraries.glob("grpcio-*")):
+        shutil.rmtree(folder)
     for stub in libraries.rglob("*_pb2_grpc.py"):
-        if b"\nclass " not in stub.read_bytes():
-            stub.unlink()
+        stub.unlink()
     for record in libraries.glob("*.dist-info/RECORD"):
         record.unlink()  # This tells pip that another package manager owns the files (PEP 627).
 

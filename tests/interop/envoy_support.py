@@ -21,9 +21,9 @@ from cryptography.x509.oid import NameOID
 from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
 from proconsul.mesh.envoy.errors import UnknownProxyError
 from proconsul.mesh.envoy.resources import ResourceSet
-from proconsul.mesh.xds.server import XdsConfig, XdsServer
 from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
+from tests.support.control_plane import ControlPlane
 
 
 def envoy_binary() -> str:
@@ -63,9 +63,9 @@ class HandSource:
                 await changed.wait()
 
 
-async def control_plane(source: HandSource, port: int = 0) -> XdsServer:
-    server = XdsServer(XdsConfig(binds=(f"127.0.0.1:{port}",), stop_grace_s=0.05), source.watch)
-    await server.start()
+async def control_plane(source: HandSource, port: int = 0) -> ControlPlane:
+    server = ControlPlane(source.watch)
+    await server.start(port)
     return server
 
 

@@ -121,7 +121,7 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
             source.set("web", ResourceSet())
             await eventually(lambda: len(sent(caplog.records)) == 2, "two removals")
             assert sent(caplog.records) == [("Listener", 0, 1), ("Cluster", 0, 1)]
-            assert plane.refusals == 0
+            assert plane.shared.refusals == 0
             assert "entrance" not in await envoy.admin_get("/listeners")
         await plane.stop()
 

@@ -27,7 +27,6 @@ from proconsul.mesh.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
-from proconsul.mesh.xds.server import XdsServer
 from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
     Client,
@@ -42,6 +41,7 @@ from tests.interop.envoy_support import (
     running_envoy,
     tls_echo,
 )
+from tests.support.control_plane import ControlPlane
 
 pytestmark = pytest.mark.peer
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
@@ -50,7 +50,7 @@ TRUST = "11111111-2222-3333-4444-555555555555.consul"
 @dataclasses.dataclass
 class World:
     source: HandSource
-    plane: XdsServer
+    plane: ControlPlane
     gateways: dict[str, tuple[str, int]]
     envoys: dict[str, EnvoyProcess]
     server: TlsEcho
@@ -183,10 +183,10 @@ async def test_flowing_connection_survives_changes_and_restart_of_the_control_pl
         assert await client.request("2") == "alpha:2"
 
         # A mere reordering is no change.
-        pushes = w.plane.pushes
+        pushes = w.plane.shared.pushes
         w.set(w.dc1(datacenters=(more, w.remote(second, *w.remote().gateways))))
         await asyncio.sleep(0.1)
-        assert w.plane.pushes == pushes
+        assert w.plane.shared.pushes == pushes
 
         # dc3 goes: chain first, then its clusters.
         w.set(w.dc1())
@@ -200,7 +200,7 @@ async def test_flowing_connection_survives_changes_and_restart_of_the_control_pl
         w.plane = await control_plane(w.source, port)
         await eventually(lambda: w.plane.streams == 2, "both Envoys are back")
         await asyncio.sleep(0.2)
-        assert w.plane.pushes == 0
+        assert w.plane.shared.pushes == 0
         assert await client.request("5") == "alpha:5"
         w.set(w.dc1(datacenters=(w.remote(), more)))
         await listed(envoy, "server.dc3.consul", True)
@@ -228,10 +228,10 @@ async def test_refused_configuration_is_logged_once_and_changes_nothing(
         client = await w.dial("server.dc2.consul")
         with caplog.at_level(logging.WARNING, "proconsul.envoy"):
             w.source.set("gw-dc1", broken(w.dc1()))
-            await eventually(lambda: w.plane.refusals == 1, "the NACK")
+            await eventually(lambda: w.plane.shared.refusals == 1, "the NACK")
             w.source.set("gw-dc1", broken(w.dc1()))
             await asyncio.sleep(0.2)
-        assert w.plane.refusals == 1
+        assert w.plane.shared.refusals == 1
         assert sum("refused" in record.message for record in caplog.records) == 1
         assert await client.request("still") == "alpha:still"
         again = await w.dial("server.dc2.consul")

@@ -18,6 +18,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 import msgspec
 
 import proconsul.domain
+from proconsul import proto
 from proconsul.agent.events import FiredEvent, decode_event, encode_event
 from proconsul.agent.remote_exec import ExecEvent, ExecSpec, decode_json
 from proconsul.cluster.discovery import args
@@ -58,9 +59,9 @@ from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import bodies as acl_bodies
 from proconsul.net.http import syntax
-from proconsul.rpc.grpc.session import GrpcError
+from proconsul.rpc.grpc.call import GrpcError
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
-from proconsul.server.grpc.messages import decode_request as decode_subscription
+from proconsul.server.grpc.messages import subject_of
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration
@@ -101,7 +102,7 @@ def targets() -> list[Target]:
         *_rpc(),
         Target(
             "grpc.subscribe",
-            decode_subscription,
+            lambda data: subject_of(proto.parse(proto.subscribe_pb2.SubscribeRequest, data)),
             [b"\x08\x01\x52\x05\x0a\x03web"],
             (WireError, GrpcError),
         ),

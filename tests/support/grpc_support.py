@@ -17,8 +17,8 @@ from proconsul.net.stream import Stream
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.server.grpc.services import SUBSCRIBE
-from proconsul.wire import protobuf
-from proconsul.wire.protobuf import ProtoReader, read_fields
+from tests.support import protobuf_wire
+from tests.support.protobuf_wire import ProtoReader, read_fields
 
 
 class StatusError(Exception):
@@ -33,7 +33,7 @@ class Reply:
 
 
 def message(fields: dict[int, Any]) -> bytes:
-    return b"".join(protobuf.field(*pair) for pair in fields.items())
+    return b"".join(protobuf_wire.field(*pair) for pair in fields.items())
 
 
 class GrpcClient:

@@ -15,15 +15,17 @@ from typing import Any
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.types import IndexedCheckServiceNodes
 from proconsul.domain.mesh.config_entries.messages import IndexedConfigEntries
+from proconsul.proto.catalog_pb2 import Instance
+from proconsul.proto.config_entries_pb2 import ConfigEntry
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.server.grpc.messages import KINDS, encode_update
-from proconsul.server.grpc.schema import SCHEMA
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import WireError
 from proconsul.wire.netrpc import encode_request, response_decoder
-from proconsul.wire.protobuf import read_fields
+from proconsul.wire.proto_rows import fields_by_key
 from tests.support.grpc_support import connected
+from tests.support.protobuf_wire import read_fields
 
 RECORDING = Path(__file__).parents[1] / "golden/streaming/events.json"
 
@@ -102,37 +104,41 @@ ENTRIES: list[tuple[str, str, dict[str, Any]]] = [
                 *({"Name": "c", match: "x"} for match in ("Prefix", "Suffix", "Regex"))]}}]}]}),
 ]  # fmt: skip
 
-_BOOLEANS = {
-    "EnableTagOverride", "LocallyRegisteredAsSidecar", "CentrallyConfigured", "DialedDirectly", "Required",
-    "Enabled", "DisableListenerLogs", "TLSSkipVerify", "GRPCUseTLS", "H2PingUseTLS", "DisableRedirects",
-    "TCPUseTLS",
-}  # fmt: skip
-_LISTS = {"Tags", "ServiceTags", "ScriptArgs", "Upstreams", "EnvoyExtensions", "Checks"}
 _VALID: dict[str, Any] = {
     "Kind": "connect-proxy", "DestinationServiceName": "web", "Expose": _EXPOSE, "Status": "warning",
     "Weights": {"Passing": 2, "Warning": 3}, "Mode": "", "DestinationType": "service",
-    **dict.fromkeys(("", "PeerName", "Partition", "DestinationPartition", "Connect", "SocketPath",
+    **dict.fromkeys(("Indexes", "PeerName", "Partition", "DestinationPartition", "Connect", "SocketPath",
                      "LocalBindSocketPath")),
 }  # fmt: skip
 
 
-def _generate(type_: str, name: str, rng: random.Random) -> Any:
-    """Returns a value in which every field of the schema is random, except where Consul validates it."""
-    if type_ in SCHEMA.messages:
-        tree = {}
-        for _, key, inner, is_map in SCHEMA.messages[type_]:
-            value = _generate(inner, key, rng)
-            tree[key] = _VALID.get(
-                key, {"k": value} if is_map else [value] if key in _LISTS else value
-            )
-        return tree
-    if name in _BOOLEANS:
-        return rng.random() < 0.5
+def _generate(message: Any, rng: random.Random) -> dict[str, Any]:
+    """Returns a row in which every field of the schema is random, except where Consul validates it."""
+    row = {}
+    for key, field in fields_by_key(message).items():
+        value = _generate_value(field, rng)
+        if field.message_type and field.message_type.GetOptions().map_entry:
+            value = {"k": value["Value"]}
+        elif field.is_repeated:
+            value = [value]
+        row[key] = _VALID.get(key, value)
+    return row
+
+
+def _generate_value(field: Any, rng: random.Random) -> Any:
     number = rng.randrange(1, 60_000)
-    if type_:
+    if inner := field.message_type:
         json = {"a": [number, 0, -1.5, "é", "", True, False, None, {"b": {}}]}
-        return {"json": json, "duration": number * 10**6, "strings": ["a", ""]}[type_]
-    return number if name.endswith(("Port", "Size")) else f"s{number}"
+        special = {"Struct": json, "Duration": number * 10**6, "Strings": ["a", ""]}
+        return special.get(inner.name) or _generate(inner, rng)
+    return {field.TYPE_BOOL: number % 2 == 0, field.TYPE_STRING: f"s{number}"}.get(
+        field.type, number
+    )
+
+
+def body_field(kind: str) -> Any:
+    """Returns the descriptor of the field that holds a config entry of this kind."""
+    return ConfigEntry.DESCRIPTOR.fields_by_name[kind.replace("-", "_")]
 
 
 async def _rpc(address: tuple[str, int], method: str, **request: Any) -> bytes:
@@ -161,13 +167,13 @@ async def record(
             {"Kind": kind, "Meta": {"a": "b"}, **body} | ({"Name": name} if name else {}),
         )
     for seed in range(rows):
-        row = _generate("Instance", "", random.Random(seed))
+        row = _generate(Instance.DESCRIPTOR, random.Random(seed))
         node = row.pop("Node") | {"ID": f"{seed:08x}-2222-3333-4444-555555555555"}
         del row["Service"]["Proxy"]["Upstreams"][0]["Datacenter" if seed % 2 else "DestinationPeer"]
         row["Checks"][0].update(Node=node["Node"], ServiceID=row["Service"]["ID"])
         await _rpc(address, "Catalog.Register", NodeMeta=node.pop("Meta"), **node, **row)
     queries = {"health": (2, "web", "Health.ServiceNodes")}
-    queries |= {kind: (numbers.topic, "", "ConfigEntry.List") for kind, numbers in KINDS.items()}
+    queries |= {kind: (topic, "", "ConfigEntry.List") for kind, topic in KINDS.items()}
     recording = {}
     async with connected(address) as client:
         for kind, (topic, name, method) in queries.items():
@@ -203,8 +209,8 @@ def assert_same_events(kind: str, recorded: dict[str, Any]) -> None:
     events = bytes.fromhex("".join(recorded["events"]))
     ignored = [".1="]  # the event's index
     if kind in KINDS:  # only Consul's replication uses the hash of an entry, and we do not store it
-        number = next(each.number for each in SCHEMA.messages[kind] if each.name == "Hash")
-        ignored.append(f".11.2.{KINDS[kind].body}.{number}=")
+        number = body_field(kind).message_type.fields_by_name["hash"].number
+        ignored.append(f".11.2.{body_field(kind).number}.{number}=")
     theirs = Counter(leaf for leaf in _leaves(events) if not leaf.startswith(tuple(ignored)))
     assert ours
     assert ours == theirs, (

@@ -80,8 +80,6 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
         if config.log.file or config.log.enable_syslog:
             _log_warnings(warnings)
         allow_open_files(AGENT_FILES)
-        # gRPC's fork handlers sometimes crash a watch handler or a script check before its `exec`.
-        os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
         if config.auto_config.enabled:
             from proconsul.app.auto_config import configured
 

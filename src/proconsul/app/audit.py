@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING, cast
-from urllib.parse import unquote
 
 from proconsul.agent.agent import Agent
 from proconsul.audit import outcomes
 from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditEvent, AuditLog
 from proconsul.settings.agent import AgentConfig
+from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
     from proconsul.app.server_core import ServerCore
+    from proconsul.rpc.grpc.call import GrpcCall
 
 
 def attach_audit(agent: Agent, config: AgentConfig) -> RpcAudit:
@@ -28,13 +29,13 @@ def attach_audit(agent: Agent, config: AgentConfig) -> RpcAudit:
     return audit
 
 
-def record_proxy(log: AuditLog, peer: str, secret: str, proxy_id: str, denial: str) -> None:
-    """Records that an Envoy was admitted, or why not. `peer` has gRPC's form, such as `ipv4:10.0.0.1:80`."""
+def record_proxy(log: AuditLog, call: GrpcCall, denial: str) -> None:
+    """Records that an Envoy was admitted, or why not."""
     request = {
         "operation": "gRPC",
         "endpoint": "DeltaAggregatedResources",
-        "remote_addr": "@" if peer.startswith("unix") else unquote(peer.partition(":")[2]),
+        "remote_addr": host_port(call.peer.address) if call.peer.address[0] else "@",
     }
     outcome = outcomes.of_message(denial, outcomes.DENIED) if denial else outcomes.SUCCESS
-    principal, proxy = log.identify(secret), {"proxy": proxy_id}
+    principal, proxy = log.identify(call.token), {"proxy": call.subject}
     log.record(AuditEvent("XDSEvent", time.time_ns(), request, principal, proxy, outcome))

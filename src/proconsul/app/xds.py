@@ -10,18 +10,17 @@ from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.mesh.xds.tls_relay import TlsRelay
+from proconsul.net.stream import PushStream
+from proconsul.rpc.grpc.ports import GrpcPorts, format_address
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.settings.agent import AgentConfig
-from proconsul.settings.network import ListenAddress
-from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
     from proconsul.mesh.proxycfg.source import ProxySource
-    from proconsul.mesh.xds.server import XdsConfig
+    from proconsul.mesh.xds.server import XdsConfig, XdsServer
 
 log = logging.getLogger("proconsul.agent")
 
@@ -35,58 +34,57 @@ async def serve_xds(
 ) -> None:
     """Serve until the agent has ended.
 
-    gRPC takes tens of MB, so it is loaded only for the first proxy, or the first request with TLS.
+    Envoy's types take tens of MB, so they are loaded only for the first proxy, or the first request with TLS.
     """
-    if secure is None or not config.addresses.grpc_tls:
-        await _until_wanted(agent, asyncio.Event())
-        await _serve(agent, config, None, ended, audit)
-        return
-    async with aclosing(TlsRelay(secure.grpc)) as relay:
-        await _listen(relay, config)
-        await _until_wanted(agent, relay.wanted)
-        await _serve(agent, config, relay, ended, audit)
+    wanted, ready = asyncio.Event(), asyncio.Event()
+    server: XdsServer
+
+    async def serve(stream: PushStream) -> None:
+        wanted.set()
+        await ready.wait()
+        await server.serve(stream)
+
+    async with TaskScope("proxies") as scope, aclosing(GrpcPorts(serve)) as ports:
+        plain, with_tls = config.addresses.grpc, config.addresses.grpc_tls
+        if secure is not None:
+            await _listen_with_tls(ports, config, secure)
+        await _until_wanted(agent, wanted)
+        server = await _start_server(agent, config, audit, scope)
+        ready.set()
+        for address in plain:
+            await ports.listen(address)
+        addresses = ", ".join(map(format_address, (*plain, *with_tls)))
+        log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(secure and with_tls))
+        await ended.wait()
 
 
-async def _listen(relay: TlsRelay, config: AgentConfig) -> None:
+async def _listen_with_tls(ports: GrpcPorts, config: AgentConfig, secure: SecurePorts) -> None:
     for address in config.addresses.grpc_tls:
         try:
-            await relay.listen(address)
-        except OSError as error:
-            problem = f"cannot serve gRPC on {_bind(address)}: {error}; change ports.grpc_tls"
+            await ports.listen(address, secure.grpc)
+        except ConfigError as error:
             if config.grpc_tls_is_explicit:
-                raise ConfigError(problem) from error
-            log.warning("%s", problem)
+                raise
+            log.warning("%s", error)
 
 
-async def _serve(
-    agent: Agent,
-    config: AgentConfig,
-    relay: TlsRelay | None,
-    ended: asyncio.Event,
-    audit: RpcAudit | None,
-) -> None:
+async def _start_server(
+    agent: Agent, config: AgentConfig, audit: RpcAudit | None, scope: TaskScope
+) -> XdsServer:
     await load("proconsul.mesh.xds.server")
     await load("proconsul.mesh.proxycfg.source")
     from proconsul.mesh.xds.server import XdsServer
 
-    settings = _settings(config, relay)
-    async with TaskScope("proxies") as scope:
-        source = _source(agent, config, scope)
-        _ = scope.supervise("standby", source.run)
-        server = XdsServer(settings, source.watch)
-        server.shared.metrics = agent.metrics
-        _ = scope.supervise("metrics", server.shared.measure)
-        if audit is not None:
-            from proconsul.app.audit import record_proxy
+    source = _source(agent, config, scope)
+    _ = scope.supervise("standby", source.run)
+    server = XdsServer(_settings(config), source.watch)
+    server.shared.metrics = agent.metrics
+    _ = scope.supervise("metrics", server.shared.measure)
+    if audit is not None:
+        from proconsul.app.audit import record_proxy
 
-            server.shared.on_decision = partial(record_proxy, audit.log)
-        await server.start()
-        addresses = ", ".join([*settings.binds, *map(_bind, config.addresses.grpc_tls)])
-        log.info("Started gRPC server: addresses=%s tls=%s", addresses, relay is not None)
-        try:
-            await ended.wait()
-        finally:
-            await server.stop()
+        server.shared.on_decision = partial(record_proxy, audit.log)
+    return server
 
 
 def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
@@ -109,12 +107,10 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
     )
 
 
-def _settings(config: AgentConfig, relay: TlsRelay | None) -> XdsConfig:
+def _settings(config: AgentConfig) -> XdsConfig:
     from proconsul.mesh.xds.server import XdsConfig
 
     return XdsConfig(
-        binds=[_bind(address) for address in config.addresses.grpc],
-        tls=relay,
         acls=config.acl.enabled,
         keepalive_interval_s=config.performance.grpc_keepalive_interval_s,
         keepalive_timeout_s=config.performance.grpc_keepalive_timeout_s,
@@ -138,8 +134,3 @@ async def _first_proxy(agent: Agent) -> None:
             await changed.wait()
     finally:
         unsubscribe()
-
-
-def _bind(address: ListenAddress) -> str:
-    """The address as gRPC wants it."""
-    return f"unix:{address}" if isinstance(address, str) else host_port(address)

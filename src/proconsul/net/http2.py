@@ -18,6 +18,7 @@ from typing_extensions import override
 
 from proconsul.net.stream import EndOfStream, PushStream, StreamError
 from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import WireError
 
 FRAME_BYTES_MAX = 16 << 10
@@ -29,6 +30,8 @@ SETTINGS_MAX = 64
 UNSENT_BYTES_MAX = 512 << 10
 """Reading stops if the peer leaves this much unread. Bodies alone never get there, because a peer may be
 unable to read until we have read its own writes."""
+WRITE_BYTES_MAX = 128 << 10
+"""A large body is written in batches of frames, which saves system calls."""
 FRAMES_AHEAD_MAX = 32
 """Reading yields after this many frames, so that new requests start and count against their limits."""
 FRAME_HEADER_BYTES = 9
@@ -59,12 +62,12 @@ class Http2Driver:
         settings: dict[SettingCodes, int],
         *,
         stall_s: float,
-        keepalive_s: float | None = None,
+        keepalive_s: tuple[float, float] | None = None,
         validates_headers: bool = True,
     ) -> None:
         """`settings` must limit the size of headers. A peer may leave data unread for `stall_s`.
 
-        It gets a ping after `keepalive_s` of silence, and is disconnected after twice as much.
+        `keepalive_s` is the silence after which it gets a ping, and the time that it then has to respond.
         """
         self._stream, self._stall_s, self._keepalive_s = stream, stall_s, keepalive_s
         self.http2 = _Http2(
@@ -82,6 +85,9 @@ class Http2Driver:
         self._window_grew: dict[int, asyncio.Event] = {}
         """By the ID of each stream that waits for its window. 0 is the connection."""
         self._settings = self._unparsed = 0
+        self._loop = asyncio.get_running_loop()
+        self._silence, self._ping_at = TimeLimit(self._loop), 0.0
+        self._ping_timer: asyncio.TimerHandle | None = None
 
     async def receive(self, on_event: Callable[[events.Event], None]) -> None:
         """Passes on events until the peer closes.
@@ -106,6 +112,9 @@ class Http2Driver:
             return
         finally:
             self.flush()
+            self._silence.close()
+            if self._ping_timer is not None:
+                self._ping_timer.cancel()
 
     def capacity(self, stream_id: int) -> int:
         """Returns how many bytes a stream may send now in one frame. Raises `H2Error` if it is closed."""
@@ -117,15 +126,14 @@ class Http2Driver:
         """Sends as fast as the peer reads. Raises `TimeoutError` if it stops, `H2Error` and `StreamError`."""
         at = 0
         while at < len(data):
-            async with asyncio.timeout(self._stall_s):
-                await self._writable()
-                while (window := self.http2.local_flow_control_window(stream_id)) <= 0:
-                    await self._wait_for_window(stream_id)
-                    await self._writable()
-            size = min(window, FRAME_BYTES_MAX)
-            self.http2.send_data(stream_id, data[at : at + size])
+            if self._senders.locked() or self.capacity(stream_id) <= 0:
+                await self._wait_for_capacity(stream_id)
+            window = min(self.http2.local_flow_control_window(stream_id), WRITE_BYTES_MAX)
+            end = min(at + window, len(data))
+            for start in range(at, end, FRAME_BYTES_MAX):
+                self.http2.send_data(stream_id, data[start : min(start + FRAME_BYTES_MAX, end)])
             self.flush()
-            if (at := at + size) < len(data):
+            if (at := end) < len(data):
                 await checkpoint()
 
     def flush(self) -> None:
@@ -133,6 +141,13 @@ class Http2Driver:
         if data := self.http2.data_to_send():
             with suppress(StreamError):
                 self._stream.write_nowait(data)
+
+    async def _wait_for_capacity(self, stream_id: int) -> None:
+        async with asyncio.timeout(self._stall_s):
+            await self._writable()
+            while self.http2.local_flow_control_window(stream_id) <= 0:
+                await self._wait_for_window(stream_id)
+                await self._writable()
 
     async def _writable(self) -> None:
         """Waits until the connection can take data. Callers queue, which avoids a thundering herd."""
@@ -170,13 +185,18 @@ class Http2Driver:
     async def _read(self, count: int) -> bytes:
         if self._keepalive_s is None:
             return await self._stream.read_exactly(count)
-        ping = asyncio.get_running_loop().call_later(self._keepalive_s, self._ping)
-        try:
-            async with asyncio.timeout(2 * self._keepalive_s):
-                return await self._stream.read_exactly(count)
-        finally:
-            ping.cancel()
+        interval_s, timeout_s = self._keepalive_s
+        self._ping_at = self._loop.time() + interval_s
+        if self._ping_timer is None:
+            self._ping_if_due(0.0)
+        with self._silence.until(self._ping_at + timeout_s):
+            return await self._stream.read_exactly(count)
 
-    def _ping(self) -> None:
-        self.http2.ping(bytes(8))
-        self.flush()
+    def _ping_if_due(self, now: float) -> None:
+        """The timer moves only when it fires, because a new one for each frame is expensive."""
+        if now < self._ping_at:
+            self._ping_timer = self._loop.call_at(self._ping_at, self._ping_if_due, self._ping_at)
+        else:
+            self._ping_timer = None
+            self.http2.ping(bytes(8))
+            self.flush()

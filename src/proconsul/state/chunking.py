@@ -1,6 +1,6 @@
 """Joins commands that a peer has split because of Raft's suggested size (`hashicorp/go-raftchunking`).
 
-Each chunk has a protobuf `ChunkInfo` in the log's extensions: op_num (1), sequence_num (2), num_chunks (3).
+Each chunk has a protobuf `ChunkInfo` in the log's extensions.
 All chunks of an operation are from one term. When a new term begins, incomplete operations are dropped.
 """
 
@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from msgspec import Raw
 
+from proconsul import proto
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.state.errors import FsmError
-from proconsul.wire.varint import read_varint
+from proconsul.util.errors import WireError
 
 _CHUNKS_MAX = 4096
 
@@ -84,26 +85,8 @@ class ChunkAssembler:
 
 
 def _parse(extensions: bytes) -> tuple[int, int, int]:
-    fields = {1: 0, 2: 0, 3: 0}
-    at = 0
-    while at < len(extensions):
-        tag, at = _varint(extensions, at)
-        match tag & 7:
-            case 0:
-                value, at = _varint(extensions, at)
-                fields[tag >> 3] = value
-            case 2:  # next_extensions, for middleware that Consul does not have
-                size, at = _varint(extensions, at)
-                at += size
-            case other:
-                raise FsmError(f"chunk information has a field of wire type {other}")
-    if at != len(extensions):
-        raise FsmError("chunk information is truncated")
-    return fields[1], fields[2], fields[3]
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
     try:
-        return read_varint(data, at)
-    except (IndexError, OverflowError):
-        raise FsmError("chunk information is truncated") from None
+        chunk = proto.parse(proto.raft_pb2.ChunkInfo, extensions)
+    except WireError as error:
+        raise FsmError(f"chunk information is truncated or invalid: {error}") from error
+    return chunk.operation, chunk.sequence, chunk.count

@@ -7,35 +7,39 @@ These commands are applied as Consul applies them, since one of its servers may 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
+from proconsul import proto
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import open_request, snapshot_record
+from proconsul.proto import parse
 from proconsul.state.errors import StateError
 from proconsul.state.tables import CONFIG_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 from proconsul.wire import msgpack
-from proconsul.wire.protobuf import ProtoReader, field, read_fields
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
 
 _UPSERT_WITH_STATUS = "upsert-with-status-cas"
-_RESOURCE_VERSION = 3
 
 
-def _resource_key(resource_id: bytes) -> Hashable:
-    """Returns (group, kind, name, tenancy)."""
-    fields = ProtoReader(resource_id)
-    type_ = ProtoReader(fields.data(3))
-    return type_.string(1), type_.string(3), fields.string(2), fields.data(4)
+def _resource_key(identity: proto.resource_pb2.ResourceId) -> Hashable:
+    return identity.type.group, identity.type.kind, identity.name, identity.tenancy
 
 
-_KEYS: dict[MessageType, Callable[[ProtoReader], Hashable]] = {
-    MessageType.PEERING_WRITE: lambda peering: go_lower(peering.string(2)),
-    MessageType.PEERING_TRUST_BUNDLE_WRITE: lambda bundle: go_lower(bundle.string(2)),
-    MessageType.PEERING_SECRETS_WRITE: lambda secrets: secrets.string(1),
-    MessageType.RESOURCE_OPERATION: lambda resource: _resource_key(resource.data(1)),
+_KEYS: dict[MessageType, Callable[[bytes], Hashable]] = {
+    MessageType.PEERING_WRITE: lambda row: go_lower(parse(proto.peering_pb2.Peering, row).name),
+    MessageType.PEERING_TRUST_BUNDLE_WRITE: lambda row: go_lower(
+        parse(proto.peering_pb2.TrustBundle, row).peer_name
+    ),
+    MessageType.PEERING_SECRETS_WRITE: lambda row: parse(proto.peering_pb2.Secrets, row).peering_id,
+    MessageType.RESOURCE_OPERATION: lambda row: _resource_key(
+        parse(proto.resource_pb2.Resource, row).id
+    ),
 }
 """These records are protobuf in a byte field of msgpack."""
 TYPES = frozenset({*_KEYS, MessageType.CENSUS})
@@ -48,7 +52,7 @@ def restore(tx: Transaction, type_: MessageType, body: bytes | memoryview) -> No
     if type_ is MessageType.CONFIG_ENTRY:
         key = _entry_key(*open_request(body)[1:])
     elif type_ in _KEYS:
-        key = _KEYS[type_](ProtoReader(msgpack.as_bytes(msgpack.unpack(body))))
+        key = _KEYS[type_](msgpack.as_bytes(msgpack.unpack(body)))
     tx.put(records, key, bytes(body))
 
 
@@ -64,30 +68,23 @@ def get(tables: Tables, type_: MessageType, key: Hashable) -> bytes:
     return msgpack.as_bytes(msgpack.unpack(body)) if body else b""
 
 
-def put(tx: Transaction, type_: MessageType, message: bytes, changes: dict[int, Any]) -> None:
-    """Stores a protobuf message with new values, by field number. A list is a repeated field."""
-    fields = [pair for pair in read_fields(message) if pair[0] not in changes]
-    for number, value in changes.items():
-        fields += [
-            (number, item) for item in (value if isinstance(value, list) else [value]) if item
-        ]
-    fields.sort(key=lambda pair: pair[0])
-    restore(tx, type_, msgpack.pack(b"".join(field(*pair) for pair in fields)))
+def put(tx: Transaction, type_: MessageType, message: Message) -> None:
+    """Inserts or replaces a protobuf record, including the fields that its schema lacks."""
+    restore(tx, type_, msgpack.pack(message.SerializeToString(deterministic=True)))
 
 
 def apply_resource(tx: Transaction, body: bytes) -> None:
     """Writes or deletes a resource if its UID and version match (`internal/storage/raft`)."""
-    type_, request = MessageType.RESOURCE_OPERATION, ProtoReader(body)
-    written = ProtoReader(request.data(2)).data(1)
-    subject = ProtoReader(written or request.data(3))
-    version = subject.string(_RESOURCE_VERSION if written else 2)
-    key = _resource_key(subject.data(1))
-    stored = ProtoReader(get(tx.t, type_, key))
-    uids = {ProtoReader(row.data(1)).string(1) for row in (subject, stored)}
-    if version != stored.string(_RESOURCE_VERSION) or (version and len(uids) > 1):
+    type_, request = MessageType.RESOURCE_OPERATION, parse(proto.resource_pb2.Operation, body)
+    is_write = request.write.HasField("resource")
+    subject = request.write.resource if is_write else request.delete
+    key = _resource_key(subject.id)
+    stored = parse(proto.resource_pb2.Resource, get(tx.t, type_, key))
+    if subject.version != stored.version or (stored.version and subject.id.uid != stored.id.uid):
         raise StateError("the resource has another version or UID")
-    if written:
-        put(tx, type_, written, {_RESOURCE_VERSION: str(tx.index)})
+    if is_write:
+        subject.version = str(tx.index)
+        put(tx, type_, subject)
     else:
         tx.ungroup(tx.t.kept, type_, key)
 

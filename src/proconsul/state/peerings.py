@@ -1,38 +1,34 @@
 """Follows the commands for cluster peerings (`agent/consul/state/peering.go`), which we never propose.
 
 A server that stopped at them could cost the quorum, and one that skipped them would lose the peering in its
-snapshots. The rows are protobuf messages in `state.kept`. Numbers are those of their fields.
+snapshots. The rows are protobuf messages in `state.kept`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
+from proconsul import proto
 from proconsul.domain.log.messages import MessageType
+from proconsul.proto import parse
 from proconsul.state import kept
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
-from proconsul.wire.msgpack import as_bytes
-from proconsul.wire.protobuf import ProtoReader, field, read_fields
+
+if TYPE_CHECKING:
+    from proconsul.proto.peering_pb2 import Peering, SecretsRequest
 
 _PEERINGS = MessageType.PEERING_WRITE
 _BUNDLES = MessageType.PEERING_TRUST_BUNDLE_WRITE
 _SECRETS = MessageType.PEERING_SECRETS_WRITE
-_ID, _NAME, _STATE, _ROOTS, _ADDRESSES, _CREATED, _MODIFIED = 1, 2, 6, 8, 10, 11, 12
-_STREAM_STATUS, _REMOTE, _MANUAL_ADDRESSES = 13, 17, 18
-_BUNDLE_ROOTS, _BUNDLE_CREATED, _BUNDLE_MODIFIED = 4, 6, 7
-_PENDING, _DELETING, _TERMINATED = 1, 5, 6
-_ENDED = (_DELETING, _TERMINATED)
 
 
 def active(t: Tables) -> list[str]:
     """Returns the names of the peerings that a leader has to maintain, including pending ones."""
-    return sorted(
-        name for name in t.kept.get(_PEERINGS, ()) if _state(_named(t, name)) not in _ENDED
-    )
+    return sorted(name for name in t.kept.get(_PEERINGS, ()) if not _has_ended(_named(t, name)))
 
 
 def obstacle(t: Tables) -> str:
@@ -47,21 +43,22 @@ def obstacle(t: Tables) -> str:
     return ""
 
 
-def _named(t: Tables, name: str) -> bytes:
-    return kept.get(t, _PEERINGS, go_lower(name))
+def _named(t: Tables, name: str) -> Peering:
+    """Returns a copy of the row. It has no ID if there is no such peering."""
+    return parse(proto.peering_pb2.Peering, kept.get(t, _PEERINGS, go_lower(name)))
 
 
-def _with_id(t: Tables, peering_id: str) -> bytes:
+def _with_id(t: Tables, peering_id: str) -> Peering:
     rows = (_named(t, name) for name in t.kept.get(_PEERINGS, ()))
-    return next((row for row in rows if ProtoReader(row).string(_ID) == peering_id), b"")
+    return next((row for row in rows if row.id == peering_id), proto.peering_pb2.Peering())
 
 
-def _state(peering: bytes) -> int:
-    return ProtoReader(peering).integer(_STATE)
+def _has_ended(peering: Peering) -> bool:
+    return peering.state in {peering.DELETING, peering.TERMINATED}
 
 
-def _dials(peering: ProtoReader) -> bool:
-    return bool(peering.data(_ADDRESSES) or peering.data(_MANUAL_ADDRESSES))
+def _dials(peering: Peering) -> bool:
+    return bool(peering.addresses or peering.manual_addresses)
 
 
 def _require(condition: object) -> None:
@@ -69,82 +66,80 @@ def _require(condition: object) -> None:
         raise StateError("the command does not fit the state of the peering")
 
 
-def _store(tx: Transaction, peering: bytes, changes: dict[int, Any]) -> None:
-    kept.put(tx, _PEERINGS, peering, changes | {_MODIFIED: tx.index})
+def _store(tx: Transaction, peering: Peering) -> None:
+    peering.modify_index = tx.index
+    kept.put(tx, _PEERINGS, peering)
     tx.bump("peering")
 
 
 def _write(tx: Transaction, body: bytes) -> None:
-    request = ProtoReader(body)
-    new = ProtoReader(request.data(1))
-    stored = _named(tx.t, new.string(_NAME))
-    old, state = ProtoReader(stored), new.integer(_STATE)
-    _require(new.string(_ID) and new.string(_NAME) and stored == _with_id(tx.t, new.string(_ID)))
-    _require(_dials(old) == _dials(new) if stored else state not in _ENDED)
-    if _state(stored) == _DELETING or _state(stored) == state == _TERMINATED:
+    request = parse(proto.peering_pb2.WriteRequest, body)
+    new, old = request.peering, _named(tx.t, request.peering.name)
+    _require(new.id and new.name and old == _with_id(tx.t, new.id))
+    _require(_dials(old) == _dials(new) if old.id else not _has_ended(new))
+    if old.state == old.DELETING or old.state == new.state == new.TERMINATED:
         return
-    state = state or _state(stored) or _PENDING
-    changes: dict[int, Any] = {
-        _STATE: state,
-        _CREATED: old.integer(_CREATED) or tx.index,
-        _STREAM_STATUS: None,
-    }
-    if old.data(_REMOTE) and not any(value for _, value in read_fields(new.data(_REMOTE))):
-        changes[_REMOTE] = old.data(_REMOTE)
-    _store(tx, request.data(1), changes)
-    if state in _ENDED:
-        tx.ungroup(tx.t.kept, _SECRETS, new.string(_ID))
-    _write_secrets(tx, request.data(2))
+    new.state = new.state or old.state or new.PENDING
+    new.create_index = old.create_index or tx.index
+    new.ClearField("stream_status")
+    remote = new.remote
+    if old.remote.ByteSize() and not (remote.partition or remote.datacenter or remote.locality):
+        remote.CopyFrom(old.remote)
+    _store(tx, new)
+    if _has_ended(new):
+        tx.ungroup(tx.t.kept, _SECRETS, new.id)
+    _write_secrets(tx, request.secrets)
 
 
-def _write_secrets(tx: Transaction, body: bytes) -> None:
+def _write_secrets(tx: Transaction, request: SecretsRequest) -> None:
     """A secret for establishing is exchanged for a pending one, which then becomes the active one."""
-    request = ProtoReader(body)
-    generate, exchange, promote, dial = (ProtoReader(request.data(n)).data(1) for n in range(2, 6))
-    if not (generate or exchange or promote or dial):
+    active_secret = request.dial.secret or request.promote.secret
+    if not (request.generate.secret or request.exchange.secret or active_secret):
         return
-    peering = _with_id(tx.t, request.string(_ID))
-    _require(peering and _dials(ProtoReader(peering)) == bool(dial))
-    stored = ProtoReader(kept.get(tx.t, _SECRETS, request.string(_ID)))
-    establishment, stream = stored.data(2), stored.data(3)
-    if generate:
-        establishment = field(1, generate)
-    elif exchange:
-        _require(establishment == field(1, exchange))
-        current, pending = ProtoReader(stream).data(1), ProtoReader(request.data(3)).data(2)
-        establishment, stream = b"", (current and field(1, current)) + field(2, pending)
+    peering = _with_id(tx.t, request.peering_id)
+    _require(peering.id and _dials(peering) == bool(request.dial.secret))
+    secrets = parse(proto.peering_pb2.Secrets, kept.get(tx.t, _SECRETS, peering.id))
+    secrets.peering_id = peering.id
+    if request.generate.secret:
+        secrets.establishment.secret = request.generate.secret
+    elif request.exchange.secret:
+        _require(secrets.establishment.secret == request.exchange.secret)
+        secrets.ClearField("establishment")
+        secrets.stream.pending_secret = request.exchange.pending_secret
     else:
-        _require(dial or promote == ProtoReader(stream).data(2))
-        stream = field(1, dial or promote)
-    kept.put(tx, _SECRETS, b"", {_ID: request.string(_ID), 2: establishment, 3: stream})
+        _require(request.dial.secret or active_secret == secrets.stream.pending_secret)
+        secrets.stream.secret, secrets.stream.pending_secret = active_secret, ""
+    kept.put(tx, _SECRETS, secrets)
 
 
 def _terminate(tx: Transaction, body: bytes) -> None:
-    if peering := _with_id(tx.t, ProtoReader(body).string(_ID)):
-        _store(tx, peering, {_STATE: _TERMINATED})
+    peering = _with_id(tx.t, parse(proto.peering_pb2.TerminateRequest, body).id)
+    if peering.id:
+        peering.state = peering.TERMINATED
+        _store(tx, peering)
 
 
 def _delete(tx: Transaction, body: bytes) -> None:
-    name = go_lower(ProtoReader(body).string(1))
-    if _state(_named(tx.t, name)) in _ENDED:
+    name = go_lower(parse(proto.peering_pb2.NameRequest, body).name)
+    if _has_ended(_named(tx.t, name)):
         tx.ungroup(tx.t.kept, _PEERINGS, name)
         tx.bump("peering")
 
 
 def _write_bundle(tx: Transaction, body: bytes) -> None:
-    bundle = ProtoReader(body).data(1)
-    name = go_lower(ProtoReader(bundle).string(_NAME))
-    peering = _named(tx.t, name)
-    _require(peering and _state(peering) != _DELETING)
-    roots = (as_bytes(value) for number, value in read_fields(bundle) if number == _BUNDLE_ROOTS)
-    _store(tx, peering, {_ROOTS: [root.removesuffix(b"\n") + b"\n" for root in roots]})
-    created = ProtoReader(kept.get(tx.t, _BUNDLES, name)).integer(_BUNDLE_CREATED) or tx.index
-    kept.put(tx, _BUNDLES, bundle, {_BUNDLE_CREATED: created, _BUNDLE_MODIFIED: tx.index})
+    bundle = parse(proto.peering_pb2.BundleWriteRequest, body).bundle
+    peering = _named(tx.t, name := go_lower(bundle.peer_name))
+    _require(peering.id and peering.state != peering.DELETING)
+    peering.roots[:] = [root.removesuffix("\n") + "\n" for root in bundle.roots]
+    _store(tx, peering)
+    stored = parse(proto.peering_pb2.TrustBundle, kept.get(tx.t, _BUNDLES, name))
+    bundle.create_index, bundle.modify_index = stored.create_index or tx.index, tx.index
+    kept.put(tx, _BUNDLES, bundle)
     tx.bump("peering-trust-bundles")
 
 
 def _delete_bundle(tx: Transaction, body: bytes) -> None:
-    name = go_lower(ProtoReader(body).string(1))
+    name = go_lower(parse(proto.peering_pb2.NameRequest, body).name)
     if kept.get(tx.t, _BUNDLES, name):
         tx.ungroup(tx.t.kept, _BUNDLES, name)
         tx.bump("peering-trust-bundles")
@@ -156,5 +151,5 @@ COMMANDS: dict[int, Callable[[Transaction, bytes], None]] = {
     MessageType.PEERING_TERMINATE: _terminate,
     _BUNDLES: _write_bundle,
     MessageType.PEERING_TRUST_BUNDLE_DELETE: _delete_bundle,
-    _SECRETS: _write_secrets,
+    _SECRETS: lambda tx, body: _write_secrets(tx, parse(proto.peering_pb2.SecretsRequest, body)),
 }

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from proconsul.wire.protobuf import field
-from proconsul.wire.varint import varint
+from proconsul import proto
+
+T = TypeVar("T")
 
 
 class Frame(NamedTuple):
@@ -33,52 +34,26 @@ def encode_profile(
 
     `kinds` are the (type, unit) of each sample's values; `period` has the last.
     """
-    tables = _Tables()
-    types = [_value_type(tables, *kind) for kind in kinds]
-    fields = [field(1, value_type) for value_type in types]
-    for stack, values in samples.items():
-        locations = b"".join(varint(tables.location(frame)) for frame in stack)
-        numbers = b"".join(map(varint, values))
-        fields.append(field(2, field(1, locations) + field(2, numbers)))
-    fields += tables.encoded
-    fields += (field(6, text.encode("utf-8", "replace")) for text in tables.texts)
-    fields += field(9, unix_ns), field(10, duration_ns)
-    fields += field(11, types[-1]), field(12, period)
     import gzip  # idle agents do not load it
 
-    return gzip.compress(b"".join(fields), compresslevel=1, mtime=0)
+    profile = proto.profile_pb2.Profile(unix_ns=unix_ns, duration_ns=duration_ns, period=period)
+    strings, functions, locations = _Ids[str](), _Ids[tuple[int, int]](), _Ids[Frame]()
+    for kind, unit in kinds:
+        profile.sample_types.add(type=strings[kind], unit=strings[unit])
+    profile.period_type.CopyFrom(profile.sample_types[-1])
+    for stack, values in samples.items():
+        profile.samples.add(location_ids=[locations[frame] for frame in stack], values=values)
+    for frame, location_id in locations.items():
+        function_id = functions[strings[frame.function], strings[frame.file]]
+        profile.locations.add(id=location_id).lines.add(function_id=function_id, line=frame.line)
+    for (name, file), function_id in functions.items():
+        profile.functions.add(id=function_id, name=name, system_name=name, file=file)
+    profile.string_table.extend(["", *map(proto.valid_utf8, strings)])
+    return gzip.compress(profile.SerializeToString(), compresslevel=1, mtime=0)
 
 
-class _Tables:
-    """Strings, functions and locations. Each is written once, and then referred to by its number."""
+class _Ids(dict[T, int]):
+    """Numbers its keys from 1, in the order of their first use."""
 
-    def __init__(self) -> None:
-        self.texts: dict[str, int] = {"": 0}
-        self.encoded: list[bytes] = []
-        self._functions: dict[tuple[str, str], int] = {}
-        self._locations: dict[Frame, int] = {}
-
-    def text(self, text: str) -> int:
-        return self.texts.setdefault(text, len(self.texts))
-
-    def location(self, frame: Frame) -> int:
-        found = self._locations.get(frame)
-        if found is None:
-            found = self._locations[frame] = len(self._locations) + 1
-            line = field(1, self._function(frame)) + field(2, frame.line)
-            self.encoded.append(field(4, field(1, found) + field(4, line)))
-        return found
-
-    def _function(self, frame: Frame) -> int:
-        key = frame.function, frame.file
-        found = self._functions.get(key)
-        if found is None:
-            found = self._functions[key] = len(self._functions) + 1
-            name, file = self.text(frame.function), self.text(frame.file)
-            fields = ((1, found), (2, name), (3, name), (4, file))
-            self.encoded.append(field(5, b"".join(field(*pair) for pair in fields)))
-        return found
-
-
-def _value_type(tables: _Tables, kind: str, unit: str) -> bytes:
-    return field(1, tables.text(kind)) + field(2, tables.text(unit))
+    def __missing__(self, key: T) -> int:
+        return self.setdefault(key, len(self) + 1)

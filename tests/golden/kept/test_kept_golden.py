@@ -32,10 +32,10 @@ from proconsul.util import unsupported
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.msgpack import pack, unpack_large
-from proconsul.wire.protobuf import field, read_fields
 from proconsul.wire.raft import decode_entry
 from tests.interop.replica_support import differences
 from tests.support.kept_records import assert_same_records, replayed
+from tests.support.protobuf_wire import field, read_fields
 
 LOG, STATES = unpack_large(
     lzma.decompress(Path(__file__).with_name("history.msgpack.xz").read_bytes())

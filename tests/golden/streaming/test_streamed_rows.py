@@ -12,18 +12,19 @@ import pytest
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.proto.catalog_pb2 import Instance, Proxy
 from proconsul.server.grpc.messages import KINDS, encode_update
-from proconsul.server.grpc.schema import SCHEMA
 from proconsul.server.streaming.topics import Subject, Topic
-from proconsul.wire.protobuf import ProtoReader, field
-from tests.support.streaming_samples import RECORDING, assert_same_events
+from proconsul.wire.proto_rows import fields_by_key, fill
+from tests.support.protobuf_wire import ProtoReader
+from tests.support.streaming_samples import RECORDING, assert_same_events, body_field
 
 NOT_SENT = {
     # The source is denied instead.
     "HeaderPermission.Contains", "HeaderPermission.IgnoreCase",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
-    "Service.Ports", "mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
-    "service-defaults.MaxRequestHeadersKB",
+    "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
+    "ServiceDefaults.MaxRequestHeadersKB",
     # Only the agent that has the registration uses these.
     "Connect.SidecarService", "Upstream.IngressHosts", "Proxy.MutualTLSMode",
 }  # fmt: skip
@@ -36,21 +37,24 @@ def test_rows_are_encoded_as_consul_does(kind: str) -> None:
     assert_same_events(kind, json.loads(RECORDING.read_text())[kind])
 
 
-def dropped_fields(message: str, type_: Any) -> Iterator[str]:
+def dropped_fields(message: Any, type_: Any) -> Iterator[str]:
     for argument in get_args(type_):
         yield from dropped_fields(message, argument)
     if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
-        declared = {each.name: each.type for each in SCHEMA.messages[message]}
-        envelope = IN_THE_ENVELOPE if message in KINDS or "" in declared else set()
+        if message.GetOptions().map_entry:
+            message = message.fields_by_name["value"].message_type
+        declared = {key: each.message_type for key, each in fields_by_key(message).items()}
+        envelope = IN_THE_ENVELOPE if {"Hash", "Indexes"} & declared.keys() else set()
         for each in msgspec.structs.fields(type_):
             if each.encode_name in declared:
                 yield from dropped_fields(declared[each.encode_name], each.type)
             elif each.encode_name not in envelope | ALWAYS_DEFAULT:
-                yield f"{message}.{each.encode_name}"
+                yield f"{message.name}.{each.encode_name}"
 
 
 def test_no_field_is_dropped_without_a_reason() -> None:
-    roots = {"Instance": CheckServiceNode, **{kind: ENTRY_TYPES[kind] for kind in KINDS}}
+    roots = {body_field(kind).message_type: ENTRY_TYPES[kind] for kind in KINDS}
+    roots[Instance.DESCRIPTOR] = CheckServiceNode
     assert {name for root in roots.items() for name in dropped_fields(*root)} == NOT_SENT
 
 
@@ -66,4 +70,13 @@ def test_a_source_with_a_condition_that_cannot_be_sent_is_denied(match: dict[str
 
 
 def test_invalid_utf8_is_replaced_because_go_would_reject_the_event() -> None:
-    assert ProtoReader(field(1, "é\udcff")).string(1) == "é\ufffd"
+    fill(proxy := Proxy(), {"Mode": "é\udcff", "Config": {"\udcff": "\udcff"}})
+    assert (proxy.mode, dict(proxy.config)) == ("é\ufffd", {"\ufffd": "\ufffd"})
+
+
+def test_no_stored_value_is_too_large_or_too_deep_to_be_sent() -> None:
+    config: dict[Any, Any] = {1: 2**64 - 1}
+    for _ in range(200):
+        config = {"a": config}
+    fill(proxy := Proxy(), {"LocalServicePort": 2**64 - 1, "Config": config})
+    assert ProtoReader(proxy.SerializeToString()).integer(4) == 2**64 - 1

@@ -9,7 +9,7 @@ import sys
 def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     code = "import sys, proconsul.cli.agent.run, proconsul.app.agent; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    large = {"cryptography", "grpc", "google.protobuf", "dnslib", "tarfile", "difflib", "pickle"}
+    large = {"cryptography", "h2", "google.protobuf", "dnslib", "tarfile", "difflib", "pickle"}
     large |= {"proconsul.config.sockaddr_functions", "proconsul.telemetry.metrics_push"}
     large |= {"proconsul.federation.status.collector", "proconsul.raft.snapshot_archive", "gzip"}
     large |= {"proconsul.app.watches", "proconsul.domain.api.watches", "proconsul.audit"}

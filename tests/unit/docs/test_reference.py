@@ -98,7 +98,7 @@ LIMITS = [
     ("A gateway that failed", "60 s", "federation.transport.locator:FAILURE_MEMORY_S", 60),
     ("Joining again", "5 s", "cluster.rate:RETRY_S_MAX", 5),
     ("A gossip packet", "64 KiB", "wire.memberlist_packet:PACKET_BYTES_MAX", 64 * 1024),
-    ("Connections to a gRPC", "10 s", "mesh.xds.server:HANDSHAKE_S", 10),
+    ("Connections to a gRPC", "10 s", "rpc.grpc.ports:HANDSHAKE_S", 10),
     ("Connections to a gRPC", "60 s", "mesh.xds.server:IDLE_S", 60),
     ("Resources in one response", "4 MiB", "mesh.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
     ("Rules of intentions", "4 MiB", "mesh.envoy.resources:RESOURCE_BYTES_MAX", 4 * MIB),

@@ -1,7 +1,4 @@
-"""Asks a gRPC service for its health (`grpc.health.v1`). Follows `agent/checks/grpc.go`.
-
-It uses `h2` and not grpcio, so that these checks have the same TLS as all others.
-"""
+"""Asks a gRPC service for its health (`grpc.health.v1`). Follows `agent/checks/grpc.go`."""
 
 from __future__ import annotations
 
@@ -14,9 +11,10 @@ from urllib.parse import unquote
 from proconsul.agent.checks.network import ProbeError
 from proconsul.net.http2_client import exchange
 from proconsul.net.outbound import converse
-from proconsul.rpc.grpc.session import frame
+from proconsul.proto import health_pb2, parse, valid_utf8
+from proconsul.rpc.grpc.call import PREFIX_BYTES, frame
 from proconsul.util.address import parse_host_port
-from proconsul.wire.protobuf import field
+from proconsul.util.errors import WireError
 
 RESPONSE_BYTES_MAX = 32 * 1024
 _CODES = (
@@ -24,8 +22,6 @@ _CODES = (
     "PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted", "OutOfRange",
     "Unimplemented", "Internal", "Unavailable", "DataLoss", "Unauthenticated",
 )  # fmt: skip
-_STATUSES = {b"\x08\x01": "SERVING", b"\x08\x02": "NOT_SERVING", b"\x08\x03": "SERVICE_UNKNOWN"}
-"""The names of the statuses, by the encoding of the response's only field."""
 
 
 async def probe(
@@ -45,16 +41,21 @@ async def probe(
         "content-type": "application/grpc",
         "te": "trailers",
     }
-    call = partial(_call, headers, field(1, service) if service else b"")
+    request = health_pb2.CheckRequest(service=valid_utf8(service))
+    call = partial(_call, headers, request.SerializeToString())
     try:
         async with asyncio.timeout(timeout_s):
             response = await converse(host, port, tls, server_name, call)
+        status = parse(health_pb2.CheckResponse, response).status
+    except WireError as error:
+        raise _error("Internal", str(error)) from error
     except TimeoutError:
         raise _error("DeadlineExceeded", "context deadline exceeded") from None
     except (OSError, ValueError) as error:
         raise _error("Unavailable", f"connection error: {error}") from error
-    if (status := _STATUSES.get(response[:2], "UNKNOWN")) != "SERVING":
-        raise ProbeError(f"gRPC {target} serving status: {status}")
+    if status != health_pb2.SERVING:
+        names = {number: name for name, number in health_pb2.ServingStatus.items()}
+        raise ProbeError(f"gRPC {target} serving status: {names.get(status, 'UNKNOWN')}")
 
 
 async def _call(
@@ -74,7 +75,7 @@ async def _call(
                     "ResourceExhausted", f"the response is longer than {RESPONSE_BYTES_MAX} bytes"
                 )
     _require_success(metadata)
-    return body[len(frame(b"")) :]
+    return body[PREFIX_BYTES:]
 
 
 def _require_success(metadata: dict[bytes, bytes]) -> None:

@@ -1,4 +1,4 @@
-"""Consul's messages for `auto_config`, which are protobuf in a byte field (proto/private/pbautoconf).
+"""Consul's messages for `auto_config`, which are protobuf in a byte field (proto/auto_config.proto).
 
 Our clients use them only with Consul's servers, since they lack the node ID and `default_intention_policy`.
 """
@@ -7,32 +7,20 @@ from __future__ import annotations
 
 from typing import Self
 
-from msgspec.structs import asdict, astuple
+from msgspec.structs import asdict
 from typing_extensions import override
 
+from proconsul import proto
 from proconsul.domain.base import SelfMarshalled, encode, raw_bytes, view_of
 from proconsul.domain.enrolment.auto_config import ClientSettings
 from proconsul.domain.mesh.ca.types import SignedResponse
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack import unpack_text
-from proconsul.wire.protobuf import ProtoReader, Schema, field, read_fields
 
-_REQUEST_NUMBERS = (1, 2, 5, 6, 7)
-_SCHEMA = Schema({
-    "Response": ":Config ConnectCARoots:Roots IssuedCert:Leaf ManualCARoots",
-    "Config": "2 primary_datacenter 5 :Acl 7 :Gossip :Tls",
-    "Acl": "enabled policy_ttl role_ttl token_ttl down_policy default_policy enable_key_list_policy :Tokens",
-    "Tokens": "5 agent_token",
-    "Gossip": ":Encryption retry_join",
-    "Encryption": "encrypt encrypt_verify_incoming encrypt_verify_outgoing",
-    "Tls": "verify_outgoing verify_server_hostname 4 tls_min_version",
-    "Roots": "ActiveRootID TrustDomain Roots:Root :Meta",
-    "Meta": "Index",
-    "Root": "ID Name SerialNumber SigningKeyID ExternalTrustDomain NotBefore:time NotAfter:time RootCert "
-    "IntermediateCerts 12 Active 14 PrivateKeyType PrivateKeyBits :Indexes",
-    "Leaf": "SerialNumber CertPEM 6 Agent AgentURI ValidAfter:time ValidBefore:time 11 :Indexes",
-    "Indexes": "CreateIndex ModifyIndex",
-})  # fmt: skip
+_ACL_SETTINGS = (
+    "policy_ttl", "role_ttl", "token_ttl", "down_policy", "default_policy", "enabled",
+    "enable_key_list_policy",
+)  # fmt: skip
 
 
 class InitialRequest(SelfMarshalled, frozen=True, gc=False):
@@ -44,15 +32,18 @@ class InitialRequest(SelfMarshalled, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return bytes(raw_bytes(b"".join(map(field, _REQUEST_NUMBERS, astuple(self)))))
+        fields = {name: proto.valid_utf8(value) for name, value in asdict(self).items()}
+        return bytes(raw_bytes(proto.auto_config_pb2.Request(**fields).SerializeToString()))
 
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        message = ProtoReader(bytes(view_of(data)))
-        if message.string(4) or message.string(8) not in ("", "default"):
+        message = proto.parse(proto.auto_config_pb2.Request, bytes(view_of(data)))
+        if message.segment or message.partition not in ("", "default"):
             raise WireError("Segments and partitions are a Consul Enterprise feature")
-        return cls(*map(message.string, _REQUEST_NUMBERS))
+        return cls(
+            message.datacenter, message.node, message.jwt, message.earlier_token, message.csr
+        )
 
 
 class InitialResponse(SelfMarshalled, frozen=True, gc=False):
@@ -62,35 +53,37 @@ class InitialResponse(SelfMarshalled, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        settings = self.settings
-        tree = asdict(settings) | settings.acl | unpack_text(encode(self.signed or {}))
-        tree |= {"retry_join": list(settings.retry_join), "verify_outgoing": True}
-        return bytes(raw_bytes(_SCHEMA.encode("Response", tree)))
+        from proconsul.wire.proto_rows import fill  # most agents never load protobuf
+
+        settings, message = self.settings, proto.auto_config_pb2.Response()
+        fill(message, unpack_text(encode(self.signed or {})))
+        config, encryption = message.config, message.config.gossip.encryption
+        config.primary_datacenter = settings.primary_datacenter
+        for name in settings.acl.keys() & _ACL_SETTINGS:
+            setattr(config.acl, name, settings.acl[name])
+        config.acl.tokens.agent = settings.agent_token
+        config.gossip.retry_join.extend(settings.retry_join)
+        encryption.key = settings.encrypt
+        encryption.verify_incoming = settings.encrypt_verify_incoming
+        encryption.verify_outgoing = settings.encrypt_verify_outgoing
+        config.tls.verify_outgoing, config.tls.min_version = True, settings.tls_min_version
+        config.tls.verify_server_hostname = settings.verify_server_hostname
+        return bytes(raw_bytes(message.SerializeToString()))
 
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        config = ProtoReader(ProtoReader(bytes(view_of(data))).data(1))
-        acl, gossip, tls = (ProtoReader(config.data(number)) for number in (5, 7, 8))
-        encryption = ProtoReader(gossip.data(1))
-        joins = (value for number, value in read_fields(config.data(7)) if number == 2)
-        texts = {row.name: acl.string(row.number) for row in _SCHEMA.messages["Acl"][1:6]}
+        config = proto.parse(proto.auto_config_pb2.Response, bytes(view_of(data))).config
         settings = ClientSettings(
-            primary_datacenter=config.string(2),
-            retry_join=tuple(
-                row.decode(errors="replace") for row in joins if isinstance(row, bytes)
-            ),
-            encrypt=encryption.string(1),
-            encrypt_verify_incoming=bool(encryption.integer(2)),
-            encrypt_verify_outgoing=bool(encryption.integer(3)),
-            verify_server_hostname=bool(tls.integer(2)),
-            tls_min_version=tls.string(4) or "tls12",
-            acl={
-                **texts,
-                "enabled": bool(acl.integer(1)),
-                "enable_key_list_policy": bool(acl.integer(7)),
-            },
+            primary_datacenter=config.primary_datacenter,
+            retry_join=tuple(config.gossip.retry_join),
+            encrypt=config.gossip.encryption.key,
+            encrypt_verify_incoming=config.gossip.encryption.verify_incoming,
+            encrypt_verify_outgoing=config.gossip.encryption.verify_outgoing,
+            verify_server_hostname=config.tls.verify_server_hostname,
+            tls_min_version=config.tls.min_version or "tls12",
+            acl={name: getattr(config.acl, name) for name in _ACL_SETTINGS},
             default_intention_policy="",
-            agent_token=ProtoReader(acl.data(8)).string(5),
+            agent_token=config.acl.tokens.agent,
         )
         return cls(settings)

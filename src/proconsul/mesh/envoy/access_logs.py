@@ -31,8 +31,9 @@ _DEFAULT_FORMAT = {name: f"%{name.upper()}%" for name in _OPERATORS} | {
 }
 
 
-def access_log(logs: AccessLogs, *, of_listener: bool = False) -> Any:
+def access_log(logs: AccessLogs, *, of_listener: bool = False) -> accesslog_pb2.AccessLog:
     """Returns the logger of a filter, or that of a listener for connections that reach no filter."""
+    sink: file_pb2.FileAccessLog | stream_pb2.StderrAccessLog | stream_pb2.StdoutAccessLog
     if logs.type == "file":
         sink = file_pb2.FileAccessLog(path=logs.path)
     else:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.route.v3.route_components_pb2 import RouteAction
 from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2
 
 from proconsul.domain.mesh.config_entries.load_balancer import (
@@ -19,11 +19,11 @@ _RING_SIZE_MIN = 1024
 _SELECTIONS_MAX = 8
 
 
-def balance_cluster(cluster: Any, balancer: LoadBalancer | None) -> None:
+def balance_cluster(cluster: Cluster, balancer: LoadBalancer | None) -> None:
     """Sets how a cluster chooses an endpoint."""
     if not balancer or not balancer.policy:
         return
-    cluster.lb_policy = balancer.policy.upper()
+    cluster.lb_policy = Cluster.LbPolicy.Value(balancer.policy.upper())
     if ring := balancer.ring_hash_config:
         sizes, largest = cluster.ring_hash_lb_config, ring.maximum_ring_size or RING_SIZE_MAX
         sizes.minimum_ring_size.value = ring.minimum_ring_size or min(_RING_SIZE_MIN, largest)
@@ -32,7 +32,7 @@ def balance_cluster(cluster: Any, balancer: LoadBalancer | None) -> None:
         cluster.least_request_lb_config.choice_count.value = least.choice_count
 
 
-def balance_route(action: Any, balancer: LoadBalancer | None) -> None:
+def balance_route(action: RouteAction, balancer: LoadBalancer | None) -> None:
     """Sets which parts of a request are hashed, and keeps retries away from the instance that failed."""
     if not balancer:
         return

@@ -9,10 +9,11 @@ open connections across the WAN all the time.
 from __future__ import annotations
 
 import math
-from typing import Any
 
-from envoy.config.cluster.v3 import circuit_breaker_pb2, cluster_pb2, outlier_detection_pb2
-from envoy.config.core.v3 import address_pb2, config_source_pb2, socket_option_pb2
+from envoy.config.cluster.v3 import circuit_breaker_pb2, outlier_detection_pb2
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3 import address_pb2, socket_option_pb2
+from envoy.config.core.v3.protocol_pb2 import KeepaliveSettings
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
@@ -37,12 +38,6 @@ DURATION_S_MAX = 2**31 - 1
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 CONNECTIONS_MAX = 16_384
 BUFFER_BYTES_MAX = 256 * 1024
-_LIMITS = {
-    "max_connections": "max_connections",
-    "max_pending_requests": "max_pending_requests",
-    "max_concurrent_requests": "max_requests",
-}
-"""Consul's names of an upstream's limits, and Envoy's."""
 
 # Envoy takes Linux's numbers as they are. An idle connection is probed after KEEPALIVE_IDLE_S; less would
 # cost traffic in an idle federation. A connection ends if data or probes stay unacknowledged for
@@ -93,9 +88,9 @@ def alpn_of(protocol: str) -> tuple[str, ...]:
 
 def new_cluster(
     name: str, connect_timeout_s: float, protocol: str = "tcp", *, for_servers: bool = False
-) -> Any:
+) -> Cluster:
     """Returns a cluster that has no endpoints yet."""
-    cluster = cluster_pb2.Cluster(
+    cluster = Cluster(
         name=name,
         connect_timeout=duration(connect_timeout_s),
         per_connection_buffer_limit_bytes=UInt32Value(value=BUFFER_BYTES_MAX),
@@ -113,16 +108,16 @@ def new_cluster(
     return cluster
 
 
-def use_http2(cluster: Any, **settings: Any) -> None:
-    """Makes a cluster speak HTTP/2. `settings` are fields of Envoy's `Http2ProtocolOptions`."""
+def use_http2(cluster: Cluster, pings: KeepaliveSettings | None = None) -> None:
+    """Makes a cluster speak HTTP/2."""
     options = http_protocol_options_pb2.HttpProtocolOptions(
-        explicit_http_config={"http2_protocol_options": settings}
+        explicit_http_config={"http2_protocol_options": {"connection_keepalive": pings}}
     )
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
 
 
 def with_endpoints(
-    cluster: Any, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
+    cluster: Cluster, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
 ) -> list[XdsResource]:
     """Returns the cluster, and then its endpoints.
 
@@ -133,14 +128,13 @@ def with_endpoints(
     if has_names:
         _resolve_by_dns(cluster)
         if is_dns_logical and [len(priority.endpoints) for priority in priorities] == [1]:
-            cluster.type = cluster_pb2.Cluster.LOGICAL_DNS
+            cluster.type = Cluster.LOGICAL_DNS
         cluster.load_assignment.MergeFromString(endpoints.body)
         return [XdsResource.of(cluster.name, cluster)]
-    cluster.type = cluster_pb2.Cluster.EDS
-    source = config_source_pb2.ConfigSource(
-        **FROM_AGENT, initial_fetch_timeout=duration(ENDPOINTS_WAIT_S)
-    )
-    cluster.eds_cluster_config.eds_config.CopyFrom(source)
+    cluster.type = Cluster.EDS
+    source = cluster.eds_cluster_config.eds_config
+    source.CopyFrom(FROM_AGENT)
+    source.initial_fetch_timeout.CopyFrom(duration(ENDPOINTS_WAIT_S))
     return [XdsResource.of(cluster.name, cluster), endpoints]
 
 
@@ -180,9 +174,9 @@ def socket_cluster(name: str, path: str, connect_timeout_s: float, protocol: str
     return XdsResource.of(name, cluster)
 
 
-def _resolve_by_dns(cluster: cluster_pb2.Cluster) -> None:
-    cluster.type = cluster_pb2.Cluster.STRICT_DNS
-    cluster.dns_lookup_family = cluster_pb2.Cluster.V4_PREFERRED
+def _resolve_by_dns(cluster: Cluster) -> None:
+    cluster.type = Cluster.STRICT_DNS
+    cluster.dns_lookup_family = Cluster.V4_PREFERRED
     cluster.respect_dns_ttl = True
     cluster.dns_refresh_rate.CopyFrom(duration(10))
     cluster.dns_failure_refresh_rate.base_interval.CopyFrom(duration(1))
@@ -210,16 +204,21 @@ def with_capacity(resource: XdsResource, connections: int) -> XdsResource:
     """Returns the cluster with a circuit breaker that admits at least this many connections."""
     if connections <= CONNECTIONS_MAX:
         return resource
-    cluster = cluster_pb2.Cluster.FromString(resource.body)
+    cluster = Cluster.FromString(resource.body)
     cluster.circuit_breakers.thresholds[0].max_connections.value = min(connections, 2**32 - 1)
     return XdsResource.of(cluster.name, cluster)
 
 
-def set_limits(cluster: Any, limits: Settings) -> None:
+def set_limits(cluster: Cluster, limits: Settings) -> None:
     """Replaces those circuit breakers that the `limits` of an upstream name."""
-    for ours, theirs in _LIMITS.items():
-        if (limit := limits.number(ours)) is not None:
-            getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
+    thresholds = cluster.circuit_breakers.thresholds[0]
+    for name, threshold in (
+        ("max_connections", thresholds.max_connections),
+        ("max_pending_requests", thresholds.max_pending_requests),
+        ("max_concurrent_requests", thresholds.max_requests),
+    ):
+        if (limit := limits.number(name)) is not None:
+            threshold.value = limit
 
 
 def _outlier_detection() -> outlier_detection_pb2.OutlierDetection:

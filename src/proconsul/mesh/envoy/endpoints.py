@@ -47,8 +47,9 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResou
     message.policy.overprovisioning_factor.value = OVERPROVISIONING_PERCENT
     members = []
     for number, priority in enumerate(priorities):
-        locality = {"region": priority.datacenter, "zone": priority.zone}
-        group = message.endpoints.add(priority=number, locality=locality)
+        group = message.endpoints.add(
+            priority=number, locality={"region": priority.datacenter, "zone": priority.zone}
+        )
         members.append(group.lb_endpoints)
     # Filling one message and copying it is several times faster than making a new one.
     member = endpoint_components_pb2.LbEndpoint()

@@ -11,22 +11,24 @@ import json
 import pkgutil
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TypeVar
 
-from envoy.config.cluster.v3 import cluster_pb2
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3 import listener_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from google.protobuf import json_format
+from google.protobuf.message import Message
 
 from proconsul.domain.catalog.types import ConnectProxyConfig
 from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy.settings import Settings
 
+M = TypeVar("M", bound=Message)
 TRACING_JSON = "envoy_listener_tracing_json"
-_MESSAGES = {
+_MESSAGES: dict[str, type[Message]] = {
     TRACING_JSON: http_connection_manager_pb2.HttpConnectionManager.Tracing,
-    "envoy_local_cluster_json": cluster_pb2.Cluster,
-    "envoy_cluster_json": cluster_pb2.Cluster,
+    "envoy_local_cluster_json": Cluster,
+    "envoy_cluster_json": Cluster,
     "envoy_public_listener_json": listener_pb2.Listener,
     "envoy_listener_json": listener_pb2.Listener,
 }
@@ -39,12 +41,12 @@ def has_resources(proxy: ConnectProxyConfig) -> bool:
     return any(settings.text(name) for settings in map(Settings, configs) for name in _MESSAGES)
 
 
-def parse_resource(settings: Settings, name: str) -> Any:
+def parse_resource(settings: Settings, name: str, type_: type[M]) -> M:
     """Returns the message in the setting `name`. Raises ValueError, which names the setting.
 
     This imports modules and takes up to 5 ms for each kilobyte, so do not call it on the event loop.
     """
-    message = _MESSAGES[name]()
+    message = type_()
     try:
         fields = json.loads(settings.text(name), object_hook=_prepared)
         if not isinstance(fields, dict) or not (fields.get("name") or name == TRACING_JSON):
@@ -55,7 +57,11 @@ def parse_resource(settings: Settings, name: str) -> Any:
         kind = message.DESCRIPTOR.full_name
         reason = str(error).partition("\n")[0]
         raise ValueError(f"correct {name}, which is not a valid {kind}: {reason}") from error
-    if name == "envoy_cluster_json" and message.transport_socket_matches:
+    if (
+        name == "envoy_cluster_json"
+        and isinstance(message, Cluster)
+        and message.transport_socket_matches
+    ):
         raise ValueError(
             f"remove transport_socket_matches from {name}, since they would replace mutual TLS"
         )
@@ -65,10 +71,10 @@ def parse_resource(settings: Settings, name: str) -> Any:
 def unreadable_resources(config: dict[str, Any]) -> Iterator[str]:
     """Yields the names of the settings in a proxy's `Config` that `parse_resource` refuses."""
     settings = Settings(config)
-    for name in _MESSAGES:
+    for name, type_ in _MESSAGES.items():
         try:
             if settings.text(name):
-                parse_resource(settings, name)
+                parse_resource(settings, name, type_)
         except ValueError:
             yield name
 

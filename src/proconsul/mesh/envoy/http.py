@@ -6,9 +6,10 @@ Routes are always resources of their own (RDS), so that a change of them closes 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
 
-from envoy.config.route.v3 import route_components_pb2, route_pb2
+from envoy.config.listener.v3.listener_components_pb2 import Filter
+from envoy.config.route.v3 import route_pb2
+from envoy.config.route.v3.route_components_pb2 import VirtualHost
 from envoy.extensions.filters.http.grpc_http1_bridge.v3 import config_pb2 as grpc_bridge_pb2
 from envoy.extensions.filters.http.grpc_stats.v3 import config_pb2 as grpc_stats_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2
@@ -19,7 +20,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.mesh.envoy.clusters import duration
-from proconsul.mesh.envoy.jwt import jwt_filter
+from proconsul.mesh.envoy.jwt import JWT_FILTER, authentication
 from proconsul.mesh.envoy.listeners import network_filter
 from proconsul.mesh.envoy.names import UNREACHED_HEADER
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
@@ -34,7 +35,7 @@ def http_filter(
     *,
     is_guarded: bool = False,
     providers: Sequence[JWTProviderConfigEntry] = (),
-) -> Any:
+) -> Filter:
     """Returns a filter that follows the resource `routes`. Its statistics are named after `name`.
 
     A guarded filter denies every request that the RBAC rules in its routes do not allow.
@@ -47,11 +48,11 @@ def http_filter(
     )
     add = manager.http_filters.add
     if providers:
-        add(**jwt_filter(providers))
+        add(name=JWT_FILTER, typed_config=pack(authentication(providers)))
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
-        manager.forward_client_cert_details = "SANITIZE_SET"  # callers cannot forge an element
+        manager.forward_client_cert_details = manager.SANITIZE_SET  # callers cannot forge any
         details = manager.set_current_client_cert_details
         details.subject.value = details.cert = details.chain = details.dns = details.uri = True
         manager.local_reply_config.mappers.add(
@@ -69,9 +70,9 @@ def http_filter(
     return network_filter("http_connection_manager", manager)
 
 
-def single_route(cluster: str, timeout_s: float, path: str = "") -> Any:
+def single_route(cluster: str, timeout_s: float, path: str = "") -> VirtualHost:
     """Returns a virtual host that leads all requests, or those for `path`, to a cluster. 0 s is no limit."""
-    host = route_components_pb2.VirtualHost(name=cluster, domains=["*"])
+    host = VirtualHost(name=cluster, domains=["*"])
     host.routes.add(
         match={"path": path} if path else {"prefix": "/"},
         route={"cluster": cluster, "timeout": duration(timeout_s)},
@@ -79,6 +80,6 @@ def single_route(cluster: str, timeout_s: float, path: str = "") -> Any:
     return host
 
 
-def routes_resource(name: str, hosts: Iterable[Any]) -> XdsResource:
+def routes_resource(name: str, hosts: Iterable[VirtualHost]) -> XdsResource:
     """Returns the routes of a listener, which consist of virtual hosts."""
     return XdsResource.of(name, route_pb2.RouteConfiguration(name=name, virtual_hosts=hosts))

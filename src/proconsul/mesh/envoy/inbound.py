@@ -8,9 +8,8 @@ docs/adr/0013 has the alternatives.
 
 from __future__ import annotations
 
-from typing import Any
-
 from envoy.config.listener.v3 import listener_components_pb2
+from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
@@ -107,18 +106,18 @@ def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
     return chains
 
 
-def connection_guard(access: ServiceAccess) -> Any:
+def connection_guard(access: ServiceAccess) -> Filter:
     """Returns the filter that closes connections unless they are allowed as a whole."""
     return _rbac_filter(rules(access.without_permissions()))
 
 
-def caller_check(access: ServiceAccess, *, is_http: bool = False) -> Any:
+def caller_check(access: ServiceAccess, *, is_http: bool = False) -> CertificateValidationContext:
     """Returns the check of a caller's certificate. HTTP callers are authorized per request."""
     identities = [] if is_http else allowed_identities(access)
     return tls.validation(identities)
 
 
-def _rbac_filter(allowed: Any) -> Any:
+def _rbac_filter(allowed: RBAC) -> Filter:
     return network_filter("rbac", rbac_pb2.RBAC(stat_prefix="connect_authz", rules=allowed))
 
 
@@ -179,15 +178,17 @@ def _chains(
     return chains, routes
 
 
-def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
-    match = {"server_names": inbound.server_names, "application_protocols": guard.hints}
+def _chain(inbound: Inbound, guard: _Guard, proxy: Filter) -> bytes:
     callers = CertificateValidationContext.FromString(guard.validation)
     chain = listener_components_pb2.FilterChain(
         name="~".join((inbound.cluster, *guard.hints, guard.digest)),
-        filter_chain_match=match,
-        transport_socket_connect_timeout={"seconds": 10},
+        filter_chain_match={
+            "server_names": inbound.server_names,
+            "application_protocols": guard.hints,
+        },
+        transport_socket_connect_timeout=duration(10),
         transport_socket=tls.accepting(inbound.service, inbound.protocol, callers=callers),
-        filters=[*map(listener_components_pb2.Filter.FromString, guard.filters), proxy],
+        filters=[*map(Filter.FromString, guard.filters), proxy],
     )
     return encode(chain)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.config.route.v3.route_components_pb2 import VirtualHost
@@ -141,7 +141,7 @@ def _listeners(
 
 def _http_chains(
     gateway: str, services: Sequence[_Service], secured: GatewayTLSConfig
-) -> Iterator[Any]:
+) -> Iterator[FilterChain]:
     """Yields a filter chain for each service with its own certificate, and one for all others."""
     taken: set[str] = set()
     for routes, (link, _, settings) in {

@@ -9,13 +9,15 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
+from envoy.config.core.v3.base_pb2 import DataSource
 from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.config.rbac.v3.rbac_pb2 import Permission
 from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
 )
+from envoy.type.matcher.v3.value_pb2 import ValueMatcher
 
 from proconsul.domain.mesh.config_entries import jwt_provider as p
 from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
@@ -23,7 +25,7 @@ from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
-from proconsul.mesh.envoy.resources import XdsResource, edit_configs, pack
+from proconsul.mesh.envoy.resources import XdsResource, edit_configs
 from proconsul.util.address import is_ip
 
 JWT_FILTER = "envoy.filters.http.jwt_authn"
@@ -32,22 +34,17 @@ SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
 _FETCH_TIMEOUT_S = 5.0
 
 
-def jwt_filter(providers: Sequence[p.JWTProviderConfigEntry]) -> dict[str, Any]:
-    """Returns the HTTP filter that tries every provider. There must be at least one."""
-    attempts = [
-        {
-            "requires_any": {
-                "requirements": [{"provider_name": entry.name}, {"allow_missing_or_failed": {}}]
-            }
-        }
-        for entry in providers
-    ]
-    every = attempts[0] if len(attempts) == 1 else {"requires_all": {"requirements": attempts}}
-    settings = config_pb2.JwtAuthentication(
+def authentication(providers: Sequence[p.JWTProviderConfigEntry]) -> config_pb2.JwtAuthentication:
+    """Returns the settings of a filter that tries every provider. There must be at least one."""
+    every = config_pb2.JwtRequirement()
+    for entry in providers:
+        attempt = every if len(providers) == 1 else every.requires_all.requirements.add()
+        attempt.requires_any.requirements.add(provider_name=entry.name)
+        attempt.requires_any.requirements.add().allow_missing_or_failed.SetInParent()
+    return config_pb2.JwtAuthentication(
         providers={entry.name: _provider(entry) for entry in providers},
         rules=[{"match": {"prefix": ""}, "requires": every}],
     )
-    return {"name": JWT_FILTER, "typed_config": pack(settings)}
 
 
 def with_keyless_fallback(resource: XdsResource) -> XdsResource:
@@ -59,47 +56,54 @@ def with_keyless_fallback(resource: XdsResource) -> XdsResource:
     if JWT_FILTER.encode() not in resource.body:
         return resource
     listener = Listener.FromString(resource.body)
-    unreachable = {"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
+    unreachable = config_pb2.RemoteJwks(
+        http_uri={"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
+    )
     filters = (filter_ for chain in listener.filter_chains for filter_ in chain.filters)
     for manager in edit_configs(filters, HttpConnectionManager):
         for settings in edit_configs(manager.http_filters, config_pb2.JwtAuthentication):
             for provider in settings.providers.values():
                 if provider.HasField("local_jwks"):
                     # The provider must stay, because it removes forged payload headers.
-                    provider.remote_jwks.CopyFrom(config_pb2.RemoteJwks(http_uri=unreachable))
+                    provider.remote_jwks.CopyFrom(unreachable)
     fallback = XdsResource.of(resource.name, listener)
     return resource if fallback == resource else replace(resource, fallback=fallback)
 
 
-def token_condition(required: IntentionJWTRequirement) -> dict[str, Any]:
+def token_condition(required: IntentionJWTRequirement) -> Permission:
     """Returns the RBAC condition that a request has a token of one of the providers, with its claims."""
     choices = []
     for provider in required.providers or ():
-        conditions = [_claim(provider.name, [], {"present_match": True})]
+        conditions = [_claim(provider.name, [], ValueMatcher(present_match=True))]
         conditions += (
-            _claim(provider.name, claim.path or [], {"string_match": {"exact": claim.value}})
+            _claim(
+                provider.name, claim.path or [], ValueMatcher(string_match={"exact": claim.value})
+            )
             for claim in provider.verify_claims or ()
         )
-        choices.append({"and_rules": {"rules": conditions}})
-    return {"or_rules": {"rules": choices}}
+        choices.append(Permission(and_rules={"rules": conditions}))
+    return Permission(or_rules={"rules": choices})
 
 
-def _claim(provider: str, path: list[str], value: dict[str, Any]) -> dict[str, Any]:
+def _claim(provider: str, path: list[str], value: ValueMatcher) -> Permission:
     if not all(path):  # Envoy would reject the rules, and keep the earlier ones
-        return {"not_rule": {"any": True}}
-    keys = [{"key": key} for key in (f"jwt_payload_{provider}", *path)]
-    matcher = {"filter": JWT_FILTER, "path": keys, "value": value}
-    return {"sourced_metadata": {"metadata_matcher": matcher}}
+        return Permission(not_rule={"any": True})
+    claim = Permission(
+        sourced_metadata={"metadata_matcher": {"filter": JWT_FILTER, "value": value}}
+    )
+    for key in (f"jwt_payload_{provider}", *path):
+        claim.sourced_metadata.metadata_matcher.path.add(key=key)
+    return claim
 
 
-def _provider(entry: p.JWTProviderConfigEntry) -> Any:
+def _provider(entry: p.JWTProviderConfigEntry) -> config_pb2.JwtProvider:
     entry.validate()  # a primary that runs Consul accepts more
     provider = config_pb2.JwtProvider(
         issuer=entry.issuer,
         audiences=entry.audiences,
         payload_in_metadata=f"jwt_payload_{entry.name}",
         clock_skew_seconds=entry.clock_skew_seconds,
-        jwt_cache_config=entry.cache_config and {"jwt_cache_size": entry.cache_config.size},
+        jwt_cache_config={"jwt_cache_size": cache.size} if (cache := entry.cache_config) else None,
     )
     keys = entry.json_web_key_set or p.JSONWebKeySet()
     if keys.remote:
@@ -122,7 +126,7 @@ def _provider(entry: p.JWTProviderConfigEntry) -> Any:
     return provider
 
 
-def _remote_keys(provider: str, remote: p.RemoteJWKS) -> Any:
+def _remote_keys(provider: str, remote: p.RemoteJWKS) -> config_pb2.RemoteJwks:
     timeout = duration(remote.request_timeout_ms / 1000 or _FETCH_TIMEOUT_S)
     keys = config_pb2.RemoteJwks(
         http_uri={"uri": remote.uri, "cluster": f"jwks_cluster_{provider}", "timeout": timeout},
@@ -151,9 +155,10 @@ def keys_cluster(entry: p.JWTProviderConfigEntry) -> Part:
     (host, port), wanted = remote.address(), remote.jwks_cluster or p.JWKSCluster()
     timeout_s = wanted.connect_timeout_ns / 1e9 or clusters.CONNECT_TIMEOUT_S
     cluster = clusters.new_cluster(f"jwks_cluster_{entry.name}", timeout_s)
-    cluster.type, cluster.dns_lookup_family = wanted.discovery_type or "STRICT_DNS", "V4_PREFERRED"
+    cluster.type = cluster.DiscoveryType.Value(wanted.discovery_type or "STRICT_DNS")
+    cluster.dns_lookup_family = cluster.V4_PREFERRED
     if wanted.discovery_type == "STATIC" and not is_ip(host):  # Envoy would reject the cluster
-        cluster.type = "STRICT_DNS"
+        cluster.type = cluster.STRICT_DNS
     endpoints, _ = assignment(cluster.name, (Priority((ClusterEndpoint(host, port),)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if remote.uri.startswith("https://"):
@@ -166,9 +171,9 @@ def keys_cluster(entry: p.JWTProviderConfigEntry) -> Part:
     yield XdsResource.of(cluster.name, cluster)
 
 
-def _roots(trusted: p.JWKSTrustedCA) -> dict[str, str]:
+def _roots(trusted: p.JWKSTrustedCA) -> DataSource:
     if trusted.inline_pem:
-        return {"inline_string": trusted.inline_pem}
+        return DataSource(inline_string=trusted.inline_pem)
     if trusted.environment_variable:
-        return {"environment_variable": trusted.environment_variable}
-    return {"filename": trusted.filename or SYSTEM_ROOTS}
+        return DataSource(environment_variable=trusted.environment_variable)
+    return DataSource(filename=trusted.filename or SYSTEM_ROOTS)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import cache
-from typing import Any
 
-from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
+from envoy.config.listener.v3.listener_components_pb2 import Filter
+from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
+from google.protobuf.message import Message
 from msgspec import Struct
 
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
@@ -63,16 +64,17 @@ class Bind(Struct, frozen=True, order=True):
         return f"{self.name}:{self.host}:{self.port}"
 
 
-def new_listener(bind: Bind, direction: str) -> Any:
+def new_listener(bind: Bind, direction: str) -> Listener:
     """Returns a listener without filter chains, `INBOUND` or `OUTBOUND`. Raises ValueError."""
     if bind.socket_path:
-        address = {"pipe": {"path": bind.socket_path, "mode": bind.socket_mode}}
-        return listener_pb2.Listener(
-            name=bind.listener, address=address, traffic_direction=direction
+        return Listener(
+            name=bind.listener,
+            address={"pipe": {"path": bind.socket_path, "mode": bind.socket_mode}},
+            traffic_direction=direction,
         )
     if not is_ip(bind.host) or not 0 <= bind.port < 65536:
         raise ValueError("a listener needs an IP address and a port, so correct the registration")
-    listener = listener_pb2.Listener(
+    listener = Listener(
         name=bind.listener,
         address=socket_address(bind.host, bind.port),
         traffic_direction=direction,
@@ -82,7 +84,7 @@ def new_listener(bind: Bind, direction: str) -> Any:
     return listener
 
 
-def inspecting_listener(bind: Bind, chains: Iterable[bytes]) -> Any:
+def inspecting_listener(bind: Bind, chains: Iterable[bytes]) -> Listener:
     """Returns a listener that selects one of the encoded filter chains by the names in the TLS handshake."""
     listener = new_listener(bind, "INBOUND")
     listener.MergeFromString(_inspection())
@@ -95,7 +97,7 @@ def inspecting_listener(bind: Bind, chains: Iterable[bytes]) -> Any:
 def _inspection() -> bytes:
     """Returns the settings that all inspecting listeners have in common."""
     inspector = pack(tls_inspector_pb2.TlsInspector())
-    settings = listener_pb2.Listener(
+    settings = Listener(
         listener_filters=[
             {"name": "envoy.filters.listener.tls_inspector", "typed_config": inspector}
         ],
@@ -124,11 +126,9 @@ def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes])
         yield XdsResource.of(listener.name, listener)
 
 
-def network_filter(name: str, settings: Any) -> Any:
+def network_filter(name: str, settings: Message) -> Filter:
     """Returns Envoy's network filter with this short name."""
-    return listener_components_pb2.Filter(
-        name=f"envoy.filters.network.{name}", typed_config=pack(settings)
-    )
+    return Filter(name=f"envoy.filters.network.{name}", typed_config=pack(settings))
 
 
 def tcp_filter(
@@ -138,7 +138,7 @@ def tcp_filter(
     *,
     for_servers: bool = False,
     balancer: LoadBalancer | None = None,
-) -> Any:
+) -> Filter:
     """Returns the filter that passes connections on to a cluster."""
     first, longest = map(duration, SERVER_BACKOFF_S if for_servers else CONNECT_BACKOFF_S)
     proxy = tcp_proxy_pb2.TcpProxy(
@@ -152,7 +152,7 @@ def tcp_filter(
     return network_filter("tcp_proxy", proxy)
 
 
-def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Any:
+def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Filter:
     """Returns the filter that passes connections on to an upstream. Raises ValueError if it needs HTTP."""
     cluster = entry_cluster(chain, chain.start_node)
     balancer = (chain.nodes or {})[chain.start_node].load_balancer or None

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from envoy.config.listener.v3 import listener_components_pb2
+from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from msgspec import Struct
@@ -236,9 +237,12 @@ def _listeners(
 
 
 def _chain(
-    name: str, server_names: Sequence[str], *filters: object, protocols: Sequence[str] = ()
+    name: str, server_names: Sequence[str], *filters: Filter, protocols: Sequence[str] = ()
 ) -> bytes:
-    match = {"server_names": server_names, "application_protocols": protocols}
     return encode(
-        listener_components_pb2.FilterChain(name=name, filter_chain_match=match, filters=filters)
+        listener_components_pb2.FilterChain(
+            name=name,
+            filter_chain_match={"server_names": server_names, "application_protocols": protocols},
+            filters=filters,
+        )
     )

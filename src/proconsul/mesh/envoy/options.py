@@ -7,9 +7,9 @@ JSON. A proxy without such settings skips this step.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.config_source_pb2 import ConfigSource
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
@@ -42,6 +42,7 @@ from proconsul.mesh.envoy.resources import (
 )
 from proconsul.mesh.envoy.settings import Settings
 
+Tracing = HttpConnectionManager.Tracing
 HEADERS_KB_MAX = 8192
 """Envoy refuses a listener with a higher limit."""
 _KEEPALIVE = {
@@ -107,12 +108,12 @@ def apply_options(resources: ResourceSet, options: ProxyOptions, assembly: Assem
     return assembly.finish()
 
 
-def _tracing(text: str) -> Any:
-    return parse_resource(Settings({TRACING_JSON: text}), TRACING_JSON)
+def _tracing(text: str) -> Tracing:
+    return parse_resource(Settings({TRACING_JSON: text}), TRACING_JSON, Tracing)
 
 
 def _add_listener(
-    assembly: Assembly, resource: XdsResource, options: ProxyOptions, tracing: Any
+    assembly: Assembly, resource: XdsResource, options: ProxyOptions, tracing: Tracing | None
 ) -> None:
     """A listener never goes without its TLS settings, but may go without logs and traces."""
     if (listener := assembly.share(resource.name, None, _listener, resource, options)) is None:
@@ -142,19 +143,22 @@ def _listener(resource: XdsResource, options: ProxyOptions) -> XdsResource:
     return replace(XdsResource.of(resource.name, listener), fallback=fallback)
 
 
-def _set_incoming_http(manager: Any, http: MeshHttpConfig) -> None:
+def _set_incoming_http(manager: HttpConnectionManager, http: MeshHttpConfig) -> None:
     if http.sanitize_x_forwarded_client_cert:
-        manager.forward_client_cert_details = "SANITIZE"
+        manager.forward_client_cert_details = manager.SANITIZE
     wanted = http.normalization
     manager.normalize_path.value = not wanted.insecure_disable_path_normalization
     manager.merge_slashes |= wanted.merge_slashes
     if action := wanted.path_with_escaped_slashes_action:
-        manager.path_with_escaped_slashes_action = action
+        manager.path_with_escaped_slashes_action = manager.PathWithEscapedSlashesAction.Value(
+            action
+        )
     if action := wanted.headers_with_underscores_action:
-        manager.common_http_protocol_options.headers_with_underscores_action = action
+        common = manager.common_http_protocol_options
+        common.headers_with_underscores_action = common.HeadersWithUnderscoresAction.Value(action)
 
 
-def _observed(resource: XdsResource, logs: AccessLogs | None, tracing: Any) -> Part:
+def _observed(resource: XdsResource, logs: AccessLogs | None, tracing: Tracing | None) -> Part:
     """Only Envoy knows whether it can open a log's file. If not, new intentions must still reach it."""
     listener = Listener.FromString(resource.body)
     chains = (*listener.filter_chains, listener.default_filter_chain)
@@ -187,7 +191,7 @@ def _cluster(resource: XdsResource, options: ProxyOptions) -> Part:
     yield XdsResource.of(resource.name, cluster)
 
 
-def _set_fetch_timeout(source: Any, options: ProxyOptions) -> None:
+def _set_fetch_timeout(source: ConfigSource, options: ProxyOptions) -> None:
     if options.fetch_timeout_ms is not None and source.HasField("ads"):
         source.initial_fetch_timeout.CopyFrom(clusters.duration(options.fetch_timeout_ms / 1000))
 

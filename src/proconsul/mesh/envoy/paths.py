@@ -8,8 +8,9 @@ unchanged, but a denial covers all spellings, and an allowance does not cover a 
 from __future__ import annotations
 
 import re
-from typing import Any
 from urllib.parse import unquote_to_bytes
+
+from envoy.config.rbac.v3.rbac_pb2 import Permission
 
 from proconsul.domain.mesh.config_entries.intention_permissions import IntentionHTTPPermission
 from proconsul.mesh.envoy.routes import string_matcher
@@ -23,17 +24,17 @@ _UNUSUAL = "(?i:.*(?://|;|%(?:2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae])).*
 """Paths with an empty segment, a parameter, an escaped slash, or an escape that RFC 3986 never needs."""
 
 
-def path_conditions(http: IntentionHTTPPermission, *, allows: bool) -> list[dict[str, Any]]:
+def path_conditions(http: IntentionHTTPPermission, *, allows: bool) -> list[Permission]:
     """Returns the RBAC conditions that a request's path has to meet for a permission to apply."""
     path = string_matcher(exact=http.path_exact, prefix=http.path_prefix, regex=http.path_regex)
     if path is None:
         return []
-    as_written = {"url_path": {"path": path}}
+    as_written = Permission(url_path={"path": path})
     if http.path_prefix == "/":
         return [as_written]
     if allows:
-        return [as_written, {"not_rule": _fits(_DISGUISED_DOTS)}]
-    return [{"or_rules": {"rules": [as_written, _fits(_other_spellings(http))]}}]
+        return [as_written, Permission(not_rule=_fits(_DISGUISED_DOTS))]
+    return [Permission(or_rules={"rules": [as_written, _fits(_other_spellings(http))]})]
 
 
 def _other_spellings(http: IntentionHTTPPermission) -> str:
@@ -52,5 +53,5 @@ def _spellings_of(byte: int) -> str:
     return f"(?:{re.escape(character)}|{escaped})" if "!" <= character <= "~" else escaped
 
 
-def _fits(regex: str) -> dict[str, Any]:
-    return {"url_path": {"path": string_matcher(regex=regex)}}
+def _fits(regex: str) -> Permission:
+    return Permission(url_path={"path": string_matcher(regex=regex)})

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
 
-from envoy.config.rbac.v3 import rbac_pb2
+from envoy.config.rbac.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
 
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
@@ -25,7 +25,7 @@ from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, grant_of
 from proconsul.mesh.envoy.jwt import token_condition
 from proconsul.mesh.envoy.paths import path_conditions
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError, within_limit
-from proconsul.mesh.envoy.routes import method_matcher, named_matcher, string_matcher
+from proconsul.mesh.envoy.routes import header_matcher, method_matcher, string_matcher
 
 DENIED_NAME_MAX = 256
 """Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
@@ -77,15 +77,15 @@ def access_of(
     return ServiceAccess(sources, others, providers=tuple(usable.values()))
 
 
-def rules(access: ServiceAccess) -> Any:
+def rules(access: ServiceAccess) -> RBAC:
     """Returns RBAC rules that allow exactly this access. Raises `ResourceTooLargeError`."""
-    allowed = rbac_pb2.RBAC(action=rbac_pb2.RBAC.ALLOW)
+    allowed = RBAC(action=RBAC.ALLOW)
     for entry in within_limit(_policies(access)):
         allowed.policies[entry.key].CopyFrom(entry.value)
     return allowed
 
 
-def _policies(access: ServiceAccess) -> Iterator[Any]:
+def _policies(access: ServiceAccess) -> Iterator[RBAC.PoliciesEntry]:
     """Yields a named policy for each source that may call, and one for all others."""
     # Agents have certificates from the same authority, and must not pass for services.
     is_service = _principal(regex=f"{_before_name(access)}[^/?#]+")
@@ -93,11 +93,13 @@ def _policies(access: ServiceAccess) -> Iterator[Any]:
         suffix = _suffix(name)
         yield from _allow(suffix, [_principal(suffix=suffix), is_service], grant)
     if access.others:
-        unnamed = ({"not_id": _principal(suffix=_suffix(name))} for name in sorted(access.sources))
+        unnamed = (
+            Principal(not_id=_principal(suffix=_suffix(name))) for name in sorted(access.sources)
+        )
         yield from _allow("others", [is_service, *unnamed], access.others)
 
 
-def allowed_identities(access: ServiceAccess) -> list[Any]:
+def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
     """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
     access = access.without_permissions()
     names = [_in_uri(name) for name in sorted(access.sources)]
@@ -106,11 +108,12 @@ def allowed_identities(access: ServiceAccess) -> list[Any]:
     elif names and access.removed_datacenters:
         patterns = [re.escape(name) for name in names]
     else:
-        return [{"suffix": f"/svc/{name}"} for name in names] or [{"exact": "nobody"}]
+        suffixes = [StringMatcher(suffix=f"/svc/{name}") for name in names]
+        return suffixes or [StringMatcher(exact="nobody")]
     matchers, before_name = [], _before_name(access)
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
-        matchers.append(string_matcher(regex=f"{before_name}(?:{choice})"))
+        matchers.append(StringMatcher(safe_regex={"regex": f"{before_name}(?:{choice})"}))
     return matchers
 
 
@@ -156,31 +159,31 @@ def _in_uri(name: str) -> str:
     return SpiffeServiceId("", DEFAULT_NAMESPACE, "", name).uri.partition("/svc/")[2]
 
 
-def _principal(**pattern: str) -> Any:
-    return rbac_pb2.Principal(authenticated={"principal_name": string_matcher(**pattern)})
+def _principal(*, suffix: str = "", regex: str = "") -> Principal:
+    return Principal(authenticated={"principal_name": string_matcher(suffix=suffix, regex=regex)})
 
 
-def _allow(name: str, conditions: list[Any], grant: Grant) -> Iterator[Any]:
+def _allow(name: str, conditions: list[Principal], grant: Grant) -> Iterator[RBAC.PoliciesEntry]:
     if permissions := list(within_limit(_permissions(grant))):
-        policy = {"permissions": permissions, "principals": [{"and_ids": {"ids": conditions}}]}
-        yield rbac_pb2.RBAC.PoliciesEntry(key=name, value=policy)
+        policy = Policy(permissions=permissions, principals=[{"and_ids": {"ids": conditions}}])
+        yield RBAC.PoliciesEntry(key=name, value=policy)
 
 
-def _permissions(grant: Grant) -> Iterator[Any]:
+def _permissions(grant: Grant) -> Iterator[Permission]:
     if grant is True:
-        yield rbac_pb2.Permission(any=True)
+        yield Permission(any=True)
         return
-    permissions, not_denied = grant or (), list[Any]()
+    permissions, not_denied = grant or (), list[Permission]()
     for permission, matches in zip(
         permissions, within_limit(map(_matches, permissions)), strict=True
     ):
         if permission.action == ALLOW:
-            yield rbac_pb2.Permission(and_rules={"rules": [matches, *not_denied]})
+            yield Permission(and_rules={"rules": [matches, *not_denied]})
         else:
-            not_denied.append(rbac_pb2.Permission(not_rule=matches))
+            not_denied.append(Permission(not_rule=matches))
 
 
-def _matches(permission: IntentionPermission) -> Any:
+def _matches(permission: IntentionPermission) -> Permission:
     http = permission.http or IntentionHTTPPermission()
     conditions = path_conditions(http, allows=permission.action == ALLOW)
     for header in http.header or ():
@@ -191,12 +194,13 @@ def _matches(permission: IntentionPermission) -> Any:
             contains=header.contains,
             regex=header.regex,
         )
-        text = text and text | {"ignore_case": header.ignore_case}
-        condition = {"header": named_matcher(header.name, text)}
+        if text is not None:
+            text.ignore_case = header.ignore_case
+        condition = Permission(header=header_matcher(header.name, text))
         # Envoy's own inversion would let a caller pass a denial by leaving the header out.
-        conditions.append({"not_rule": condition} if header.invert else condition)
+        conditions.append(Permission(not_rule=condition) if header.invert else condition)
     if permission.action == REQUIRE_JWT and permission.jwt:
-        conditions.append({"not_rule": token_condition(permission.jwt)})
+        conditions.append(Permission(not_rule=token_condition(permission.jwt)))
     if http.methods:
-        conditions.append({"header": method_matcher(http.methods)})
-    return rbac_pb2.Permission(and_rules={"rules": conditions or [{"any": True}]})
+        conditions.append(Permission(header=method_matcher(http.methods)))
+    return Permission(and_rules={"rules": conditions or [Permission(any=True)]})

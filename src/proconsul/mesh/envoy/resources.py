@@ -13,10 +13,13 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Protocol, TypeVar
 
+from envoy.config.core.v3.config_source_pb2 import ConfigSource
 from google.protobuf import any_pb2
+from google.protobuf.message import Message
 
+M = TypeVar("M", bound=Message)
 TYPE_PREFIX = "type.googleapis.com/"
 RESOURCE_BYTES_MAX = 4 << 20
 """The limit for the rules, filter chains or routes of a resource. They can grow with the square of the config
@@ -39,7 +42,7 @@ ROOTS = frozenset({CLUSTER, LISTENER})
 """Envoy asks for all resources of these types. It asks for endpoints, secrets and routes by name, when a
 cluster or a listener refers to them, and drops them together with the last reference."""
 
-FROM_AGENT: Mapping[str, Any] = {"ads": {}, "resource_api_version": "V3"}
+FROM_AGENT = ConfigSource(ads={}, resource_api_version="V3")
 """Tells Envoy to ask for a resource on the stream that it has already."""
 
 
@@ -55,7 +58,7 @@ class XdsResource:
     """A listener without its optional parts. It is sent instead if Envoy refuses this one."""
 
     @classmethod
-    def of(cls, name: str, message: Any) -> XdsResource:
+    def of(cls, name: str, message: Message) -> XdsResource:
         """Serialises a protobuf message."""
         body, type_url = encode(message), TYPE_PREFIX + message.DESCRIPTOR.full_name
         return cls(type_url, name, digest_of(body, _VERSION_BYTES), body)
@@ -93,7 +96,7 @@ class ResourceTooLargeError(ValueError):
         )
 
 
-def within_limit(messages: Iterable[Any]) -> Iterator[Any]:
+def within_limit(messages: Iterable[M]) -> Iterator[M]:
     """Yields the messages. Raises `ResourceTooLargeError` as soon as they exceed `RESOURCE_BYTES_MAX`
     together."""
     size = 0
@@ -104,10 +107,9 @@ def within_limit(messages: Iterable[Any]) -> Iterator[Any]:
         yield message
 
 
-def encode(message: Any) -> bytes:
+def encode(message: Message) -> bytes:
     """Serialises a message deterministically."""
-    result: bytes = message.SerializeToString(deterministic=True)
-    return result
+    return message.SerializeToString(deterministic=True)
 
 
 def digest_of(data: bytes, digest_bytes: int) -> str:
@@ -115,7 +117,7 @@ def digest_of(data: bytes, digest_bytes: int) -> str:
     return hashlib.blake2b(data, digest_size=digest_bytes).hexdigest()
 
 
-def pack(message: Any) -> any_pb2.Any:
+def pack(message: Message) -> any_pb2.Any:
     """Wraps a message in an `Any`, deterministically."""
     return any_pb2.Any(
         type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name,
@@ -123,10 +125,16 @@ def pack(message: Any) -> any_pb2.Any:
     )
 
 
-def edit_configs(extensions: Iterable[Any], type_: Any) -> Iterator[Any]:
+class _Extension(Protocol):
+    """A filter or a transport socket."""
+
+    typed_config: any_pb2.Any
+
+
+def edit_configs(extensions: Iterable[_Extension], type_: type[M]) -> Iterator[M]:
     """Yields each `typed_config` of this type, and writes it back after the body of the caller's loop."""
     for extension in extensions:
-        if extension.typed_config.Is(type_.DESCRIPTOR):
+        if extension.typed_config.TypeName() == type_.DESCRIPTOR.full_name:
             message = type_.FromString(extension.typed_config.value)
             yield message
             extension.typed_config.value = encode(message)

@@ -3,9 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
-from envoy.config.route.v3 import route_components_pb2
+from envoy.config.route.v3.route_components_pb2 import (
+    HeaderMatcher,
+    RetryPolicy,
+    Route,
+    RouteAction,
+    RouteMatch,
+    VirtualHost,
+    WeightedCluster,
+)
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.mesh.config_entries.headers import HeaderChanges
 from proconsul.domain.mesh.config_entries.kinds import (
@@ -25,16 +33,16 @@ from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
 from proconsul.mesh.envoy.resources import within_limit
 
 
-def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Any:
+def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> VirtualHost:
     """Returns the routes of requests for a service. Raises `ResourceTooLargeError`."""
-    host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
+    host = VirtualHost(name=chain.service_name, domains=domains)
     # An application that passes the header on would make its own callers repeat an executed request.
     host.response_headers_to_remove.append(UNREACHED_HEADER)
     host.routes.extend(within_limit(_routes(chain)))
     return host
 
 
-def _routes(chain: CompiledDiscoveryChain) -> Iterator[Any]:
+def _routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
     nodes, attempts = chain.nodes or {}, attempts_of(chain)
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
         message = _route(chain, route, attempts)
@@ -43,8 +51,8 @@ def _routes(chain: CompiledDiscoveryChain) -> Iterator[Any]:
         yield message
 
 
-def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Any:
-    definition, message = route.definition or ServiceRoute(), route_components_pb2.Route()
+def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Route:
+    definition, message = route.definition or ServiceRoute(), Route()
     wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
     _set_match(message.match, wanted)
     action, destination = message.route, definition.destination or ServiceRouteDestination()
@@ -61,16 +69,17 @@ def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) 
     if not splits:
         action.cluster = entry_cluster(chain, route.next_node)
     for split in splits or ():
-        weight = {"value": round(split.weight * 100)}
         cluster = action.weighted_clusters.clusters.add(
-            name=entry_cluster(chain, split.next_node), weight=weight
+            name=entry_cluster(chain, split.next_node), weight={"value": round(split.weight * 100)}
         )
         if split.definition:
             change_headers(cluster, split.definition)
     return message
 
 
-def change_headers(message: Any, changes: HeaderChanges) -> None:
+def change_headers(
+    message: VirtualHost | Route | WeightedCluster.ClusterWeight, changes: HeaderChanges
+) -> None:
     """Adds changes of headers to a virtual host, a route or a weighted cluster. Raises ValueError."""
     for problem in changes.header_problems("correct the"):  # Consul's servers store anything
         raise ValueError(problem)
@@ -102,9 +111,9 @@ def change_headers(message: Any, changes: HeaderChanges) -> None:
                 )
 
 
-def _for_grpc(route: Any) -> Any:
+def _for_grpc(route: Route) -> Route:
     """Returns a copy for gRPC calls, which end at their own deadline instead of after Envoy's 15 s."""
-    copy = route_components_pb2.Route()
+    copy = Route()
     copy.CopyFrom(route)
     copy.match.grpc.SetInParent()
     copy.route.timeout.SetInParent()  # 0 is no limit
@@ -112,25 +121,29 @@ def _for_grpc(route: Any) -> Any:
     return copy
 
 
-def string_matcher(**patterns: str) -> dict[str, Any] | None:
-    """Returns a matcher for the field that is set: `exact`, `prefix`, `suffix`, `contains` or `regex`."""
-    for kind, pattern in patterns.items():
-        if pattern:
-            return {"safe_regex": {"regex": pattern}} if kind == "regex" else {kind: pattern}
-    return None
+def string_matcher(
+    *, exact: str = "", prefix: str = "", suffix: str = "", contains: str = "", regex: str = ""
+) -> StringMatcher | None:
+    """Returns a matcher for the first pattern that is set."""
+    if exact or prefix:
+        return StringMatcher(exact=exact) if exact else StringMatcher(prefix=prefix)
+    if suffix or contains:
+        return StringMatcher(suffix=suffix) if suffix else StringMatcher(contains=contains)
+    return StringMatcher(safe_regex={"regex": regex}) if regex else None
 
 
-def named_matcher(name: str, text: dict[str, Any] | None) -> dict[str, Any]:
-    """Returns the matcher of a header or parameter. Without `text`, it only has to be present."""
-    return {"name": name, "string_match": text} if text else {"name": name, "present_match": True}
+def header_matcher(name: str, text: StringMatcher | None, *, invert: bool = False) -> HeaderMatcher:
+    """Returns the matcher of a header. Without `text`, it only has to be present."""
+    present = None if text else True
+    return HeaderMatcher(name=name, string_match=text, present_match=present, invert_match=invert)
 
 
-def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
+def method_matcher(methods: Sequence[str]) -> HeaderMatcher:
     """Returns the matcher of requests with one of these methods."""
-    return named_matcher(":method", string_matcher(regex="|".join(methods)))
+    return header_matcher(":method", string_matcher(regex="|".join(methods)))
 
 
-def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
+def _set_match(match: RouteMatch, wanted: ServiceRouteHTTPMatch) -> None:
     if wanted.case_insensitive:
         match.case_sensitive.value = False  # Envoy does not apply this to regular expressions
     if wanted.path_exact:
@@ -143,16 +156,17 @@ def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
         text = string_matcher(
             exact=header.exact, prefix=header.prefix, suffix=header.suffix, regex=header.regex
         )
-        match.headers.add(**named_matcher(header.name, text), invert_match=header.invert)
+        match.headers.append(header_matcher(header.name, text, invert=header.invert))
     if wanted.methods:
-        match.headers.add(**method_matcher(wanted.methods))
+        match.headers.append(method_matcher(wanted.methods))
     for parameter in wanted.query_param or ():
         text = string_matcher(exact=parameter.exact, regex=parameter.regex)
-        match.query_parameters.add(**named_matcher(parameter.name, text))
+        present = None if text else True
+        match.query_parameters.add(name=parameter.name, string_match=text, present_match=present)
 
 
 def _set_timeouts(
-    action: Any, destination: ServiceRouteDestination, ends: list[DiscoveryGraphNode]
+    action: RouteAction, destination: ServiceRouteDestination, ends: list[DiscoveryGraphNode]
 ) -> None:
     """A route without a timeout has the longest one of its resolvers. A negative one means no limit."""
     of_resolvers = (end.resolver.request_timeout_ns or 0 for end in ends if end.resolver)
@@ -163,7 +177,7 @@ def _set_timeouts(
         action.idle_timeout.CopyFrom(duration(max(destination.idle_timeout_ns, 0) / 1e9))
 
 
-def _set_retries(retries: Any, destination: ServiceRouteDestination, attempts: int) -> None:
+def _set_retries(retries: RetryPolicy, destination: ServiceRouteDestination, attempts: int) -> None:
     # A request that has reached no instance can always be sent again, and failover depends on that.
     retries.retry_on = "connect-failure,refused-stream,reset-before-request,retriable-headers"
     retries.retriable_headers.add(name=UNREACHED_HEADER, present_match=True)

@@ -11,6 +11,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 import (
     ConnectionLimit,
 )
@@ -161,7 +163,7 @@ def _usable_upstreams(
 
 
 def _custom_cluster_name(config: Mapping[str, Any] | None) -> str:
-    return str(parse_resource(Settings(config), "envoy_cluster_json").name)
+    return parse_resource(Settings(config), "envoy_cluster_json", Cluster).name
 
 
 def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
@@ -189,7 +191,7 @@ def _application(
     settings = Settings(config)
     timeout_s = _connect_timeout_s(settings)
     if settings.text("envoy_local_cluster_json"):
-        cluster = parse_resource(settings, "envoy_local_cluster_json")
+        cluster = parse_resource(settings, "envoy_local_cluster_json", Cluster)
         yield XdsResource.of(cluster.name, cluster)
         return
     if socket_path:
@@ -223,7 +225,7 @@ def _public_listener(
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
     """The operator's own listener gets mutual TLS and intentions, too."""
-    listener = parse_resource(Settings(config), "envoy_public_listener_json")
+    listener = parse_resource(Settings(config), "envoy_public_listener_json", Listener)
     guard = connection_guard(inbound.access)
     callers = caller_check(inbound.access)
     socket = tls.accepting(inbound.service, inbound.protocol, callers=callers)
@@ -243,7 +245,7 @@ def _upstream_listener(
 ) -> Part:
     settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
     if settings.text("envoy_listener_json"):
-        listener = parse_resource(settings, "envoy_listener_json")
+        listener = parse_resource(settings, "envoy_listener_json", Listener)
     elif chain.protocol in HTTP_PROTOCOLS:
         host = virtual_host(chain, ["*"])
         yield routes_resource(listener.name, [host])

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
-from envoy.config.core.v3 import base_pb2
+from envoy.config.core.v3.base_pb2 import DataSource, TransportSocket
+from envoy.config.core.v3.config_source_pb2 import V3
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
+from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
@@ -22,6 +24,7 @@ from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
 from proconsul.util.address import is_ip
 
+TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
 _SOCKET = "envoy.transport_sockets.tls"
 
@@ -56,7 +59,9 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield XdsResource.of(own.name, own)
 
 
-def accepting(service: str, protocol: str, *, callers: Any) -> Any:
+def accepting(
+    service: str, protocol: str, *, callers: CertificateValidationContext
+) -> TransportSocket:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
     `callers` is the `validation` of their certificates. Native gRPC clients insist on the ALPN name `h2`.
@@ -67,7 +72,9 @@ def accepting(service: str, protocol: str, *, callers: Any) -> Any:
     return _socket(context, _common(service, alpn), callers)
 
 
-def accepting_external(gateway: str, wanted: GatewayTLSConfig, alpn: Sequence[str]) -> Any | None:
+def accepting_external(
+    gateway: str, wanted: GatewayTLSConfig, alpn: Sequence[str]
+) -> TransportSocket | None:
     """Returns the transport socket of an ingress gateway's listener, or None if it has no TLS."""
     source = wanted.source
     if not (wanted.enabled or source.cluster_name or source.cert_resource):
@@ -77,9 +84,9 @@ def accepting_external(gateway: str, wanted: GatewayTLSConfig, alpn: Sequence[st
     if source.cert_resource:
         secret = context.common_tls_context.tls_certificate_sds_secret_configs[0]
         secret.name, server = source.cert_resource, secret.sds_config.api_config_source
-        server.api_type, server.transport_api_version = "GRPC", "V3"
+        server.api_type, server.transport_api_version = server.GRPC, V3
         server.grpc_services.add(envoy_grpc={"cluster_name": source.cluster_name})
-    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
 def calling(
@@ -89,7 +96,7 @@ def calling(
     alpn: Sequence[str],
     *,
     awaits_application: bool = False,
-) -> Any:
+) -> TransportSocket:
     """Returns the socket by which `service` calls one of the SPIFFE `identities`, or anybody.
 
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
@@ -97,18 +104,18 @@ def calling(
     caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
     """
     # The catalog finds a service regardless of case.
-    called = validation({"exact": uri, "ignore_case": True} for uri in identities)
+    called = validation(StringMatcher(exact=uri, ignore_case=True) for uri in identities)
     common = _common(service, alpn)
     if awaits_application:
         common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
     return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called)
 
 
-def calling_external(link: LinkedService, alpn: Sequence[str]) -> Any:
+def calling_external(link: LinkedService, alpn: Sequence[str]) -> TransportSocket:
     """Returns the transport socket towards a service outside of the mesh. Envoy reads the files."""
     context = tls_pb2.UpstreamTlsContext(sni=link.sni)
     common = context.common_tls_context
-    common.tls_params.tls_maximum_protocol_version = "TLSv1_3"
+    common.tls_params.tls_maximum_protocol_version = common.tls_params.TLSv1_3
     common.alpn_protocols.extend(alpn)
     common.validation_context.trusted_ca.filename = link.ca_file
     if link.sni:
@@ -118,11 +125,11 @@ def calling_external(link: LinkedService, alpn: Sequence[str]) -> Any:
         common.tls_certificates.add(
             certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
         )
-    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
-def calling_host(host: str, roots: dict[str, str], *, sends_sni: bool) -> Any:
-    """Returns the socket towards a web server. `roots` is a `DataSource`. Names are always sent as SNI."""
+def calling_host(host: str, roots: DataSource, *, sends_sni: bool) -> TransportSocket:
+    """Returns the socket towards a web server. Names are always sent as SNI."""
     context = tls_pb2.UpstreamTlsContext(
         sni=host if sends_sni or not is_ip(host) else "",
         common_tls_context={
@@ -132,10 +139,10 @@ def calling_host(host: str, roots: dict[str, str], *, sends_sni: bool) -> Any:
     )
     names = context.common_tls_context.validation_context.match_typed_subject_alt_names
     names.add(san_type="IP_ADDRESS" if is_ip(host) else "DNS", matcher={"exact": host})
-    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
-def validation(identities: Iterable[Any]) -> Any:
+def validation(identities: Iterable[StringMatcher]) -> CertificateValidationContext:
     """Returns the check of a peer's certificate. Raises `ResourceTooLargeError`.
 
     The peer's SPIFFE ID has to fit one of the matchers, if there are any.
@@ -143,29 +150,28 @@ def validation(identities: Iterable[Any]) -> Any:
     names = (
         common_pb2.SubjectAltNameMatcher(san_type="URI", matcher=matcher) for matcher in identities
     )
-    return common_pb2.CertificateValidationContext(
-        match_typed_subject_alt_names=within_limit(names)
-    )
+    return CertificateValidationContext(match_typed_subject_alt_names=within_limit(names))
 
 
-def is_mutual(context: Any) -> bool:
+def is_mutual(context: TlsContext) -> bool:
     """Returns True if the TLS context of a listener or a cluster has other proxies as its peers."""
     peers = context.common_tls_context.combined_validation_context
-    return bool(peers.validation_context_sds_secret_config.name == ROOTS_SECRET)
+    return peers.validation_context_sds_secret_config.name == ROOTS_SECRET
 
 
-def restrict(context: Any, options: TlsOptions) -> None:
+def restrict(context: TlsContext, options: TlsOptions) -> None:
     """Sets the versions and cipher suites in the TLS context of a listener or a cluster."""
     parameters = context.common_tls_context.tls_params
+    version_of = parameters.TlsProtocol.Value
     if options.tls_min_version in TLS_VERSIONS:
-        parameters.tls_minimum_protocol_version = options.tls_min_version
+        parameters.tls_minimum_protocol_version = version_of(options.tls_min_version)
     if options.tls_max_version in TLS_VERSIONS:
-        parameters.tls_maximum_protocol_version = options.tls_max_version
+        parameters.tls_maximum_protocol_version = version_of(options.tls_max_version)
     suites = dict.fromkeys(options.cipher_suites or ())
     parameters.cipher_suites.extend(CIPHER_SUITES[suite] for suite in suites)
 
 
-def _common(service: str, alpn: Sequence[str]) -> Any:
+def _common(service: str, alpn: Sequence[str]) -> tls_pb2.CommonTlsContext:
     return tls_pb2.CommonTlsContext(
         tls_params={"tls_maximum_protocol_version": "TLSv1_3"},  # Envoy's clients stop at 1.2
         tls_certificate_sds_secret_configs=[_sds(_leaf_secret(service))],
@@ -177,14 +183,15 @@ def _leaf_secret(service: str) -> str:
     return f"leaf:{service}"
 
 
-def _sds(name: str) -> Any:
+def _sds(name: str) -> secret_pb2.SdsSecretConfig:
     return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
 
 
-def _socket(context: Any, common: Any, peers: Any | None) -> Any:
+def _socket(
+    context: TlsContext, common: tls_pb2.CommonTlsContext, peers: CertificateValidationContext
+) -> TransportSocket:
     context.common_tls_context.CopyFrom(common)
-    if peers is not None:
-        combined = context.common_tls_context.combined_validation_context
-        combined.default_validation_context.CopyFrom(peers)
-        combined.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
-    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+    combined = context.common_tls_context.combined_validation_context
+    combined.default_validation_context.CopyFrom(peers)
+    combined.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    return TransportSocket(name=_SOCKET, typed_config=pack(context))

@@ -8,14 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_network
-from typing import Any
 
-from envoy.config.listener.v3.listener_components_pb2 import FilterChain, ListenerFilter
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.address_pb2 import CidrRange
+from envoy.config.listener.v3.listener_components_pb2 import (
+    Filter,
+    FilterChain,
+    FilterChainMatch,
+    ListenerFilter,
+    ListenerFilterChainMatchPredicate,
+)
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.config.route.v3.route_components_pb2 import VirtualHost
 from envoy.extensions.filters.listener.http_inspector.v3.http_inspector_pb2 import HttpInspector
 from envoy.extensions.filters.listener.original_dst.v3.original_dst_pb2 import OriginalDst
 from envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2 import TlsInspector
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
+from google.protobuf.message import Message
 from msgspec import Struct
 
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
@@ -37,6 +47,7 @@ from proconsul.mesh.envoy.routes import virtual_host
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
 from proconsul.util.address import is_ip
 
+_Ports = ListenerFilterChainMatchPredicate
 OUTBOUND_LISTENER = "outbound_listener"
 PASSTHROUGH = "original-destination"
 INSPECTION_TIMEOUT_S = 2.0
@@ -125,7 +136,9 @@ def _host_routes(
     hosts = []
     for host, chain in chains.items():
         domains = [host, f"{host}:{port}"]
-        hosts.append(virtual_host(chain, domains) if chain else {"name": host, "domains": domains})
+        hosts.append(
+            virtual_host(chain, domains) if chain else VirtualHost(name=host, domains=domains)
+        )
     others = [single_route(PASSTHROUGH, 0)] if is_open else []
     yield routes_resource(_host_routes_name(port), hosts + others)
 
@@ -136,9 +149,9 @@ def _listener(
     listener = new_listener(bind, "OUTBOUND")
     listener.listener_filters.append(_listener_filter("original_dst", OriginalDst()))
     if inspected := {*http_ports, *(dialed.port for dialed in filters if not is_ip(dialed.host))}:
-        elsewhere = {"not_match": _any_port(inspected)}
+        elsewhere = _Ports(not_match=_any_port(inspected))
         for name, config in ("tls_inspector", TlsInspector()), ("http_inspector", HttpInspector()):
-            inspector = _listener_filter(name, config, filter_disabled=elsewhere)
+            inspector = _listener_filter(name, config, disabled_on=elsewhere)
             listener.listener_filters.append(inspector)
         listener.listener_filters_timeout.CopyFrom(clusters.duration(INSPECTION_TIMEOUT_S))
         listener.continue_on_listener_filters_timeout = True
@@ -148,32 +161,36 @@ def _listener(
     yield XdsResource.of(listener.name, listener)
 
 
-def _filter_chains(filters: dict[Dialed, bytes], http_ports: Sequence[int]) -> Iterator[Any]:
+def _filter_chains(
+    filters: dict[Dialed, bytes], http_ports: Sequence[int]
+) -> Iterator[FilterChain]:
     """Envoy selects by the port first and never backtracks, so each port repeats the chains for all ports."""
     by_port: dict[int, dict[str, bytes]] = {port: {} for port in (0, *http_ports)}
     for dialed, proxy in filters.items():
         by_port.setdefault(dialed.port, {})[dialed.host] = proxy
     for port, own in sorted(by_port.items()):
-        on_port = {"destination_port": {"value": port}} if port else {}
         for host, proxy in sorted((own | by_port[0]).items()):
-            match = {"prefix_ranges": [_range(host)]} if is_ip(host) else {"server_names": [host]}
-            chain = FilterChain(filter_chain_match={**on_port, **match})
-            chain.filters.add().MergeFromString(proxy)
-            yield chain
+            if is_ip(host):
+                match = FilterChainMatch(prefix_ranges=[_range(host)])
+            else:
+                match = FilterChainMatch(server_names=[host])
+            yield _chain(port, match, Filter.FromString(proxy))
         # Calls for a denied service must not leave the host, and calls for this listener must not loop.
-        reserved = {"prefix_ranges": [_range(str(network)) for network in RESERVED_NETWORKS]}
-        yield FilterChain(filter_chain_match={**on_port, **reserved}, filters=[_refusal()])
+        reserved = [_range(str(network)) for network in RESERVED_NETWORKS]
+        yield _chain(port, FilterChainMatch(prefix_ranges=reserved), _refusal())
         if port in http_ports:
-            name = _host_routes_name(port)
-            http = {
-                "transport_protocol": "raw_buffer",
-                "application_protocols": ["http/1.1", "h2c"],
-            }
-            manager = http_filter(f"upstream_{name}", "http", name)
-            yield FilterChain(filter_chain_match={**on_port, **http}, filters=[manager])
+            name, alpn = _host_routes_name(port), ["http/1.1", "h2c"]
+            http = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=alpn)
+            yield _chain(port, http, http_filter(f"upstream_{name}", "http", name))
 
 
-def intercept(listener: Any, wanted: Interception, application: str) -> None:
+def _chain(port: int, match: FilterChainMatch, proxy: Filter) -> FilterChain:
+    if port:
+        match.destination_port.value = port
+    return FilterChain(filter_chain_match=match, filters=[proxy])
+
+
+def intercept(listener: Listener, wanted: Interception, application: str) -> None:
     """Changes a public listener. Permissive mode adds only chains, so a switch spares other calls."""
     if wanted.is_dialed_directly:
         listener.continue_on_listener_filters_timeout = True
@@ -197,8 +214,9 @@ def intercept(listener: Any, wanted: Interception, application: str) -> None:
 
 def _passthrough_cluster() -> Part:
     cluster = _original_destination(PASSTHROUGH, clusters.CONNECT_TIMEOUT_S)
-    both: dict[str, Any] = {"http_protocol_options": {}, "http2_protocol_options": {}}
-    options = HttpProtocolOptions(use_downstream_protocol_config=both)
+    options = HttpProtocolOptions(
+        use_downstream_protocol_config={"http_protocol_options": {}, "http2_protocol_options": {}}
+    )
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
     yield XdsResource.of(PASSTHROUGH, cluster)
 
@@ -211,27 +229,31 @@ def _direct_cluster(name: str, source: str, direct: DirectTarget) -> Part:
     yield XdsResource.of(name, cluster)
 
 
-def _original_destination(name: str, connect_timeout_s: float) -> Any:
+def _original_destination(name: str, connect_timeout_s: float) -> Cluster:
     cluster = clusters.new_cluster(name, connect_timeout_s)
     cluster.ClearField("outlier_detection")
     cluster.type, cluster.lb_policy = cluster.ORIGINAL_DST, cluster.CLUSTER_PROVIDED
     return cluster
 
 
-def _refusal() -> Any:
+def _refusal() -> Filter:
     return network_filter("direct_response", direct_response_pb2.Config())
 
 
-def _listener_filter(name: str, settings: Any, **fields: Any) -> Any:
+def _listener_filter(
+    name: str, settings: Message, disabled_on: _Ports | None = None
+) -> ListenerFilter:
     name = f"envoy.filters.listener.{name}"
-    return ListenerFilter(name=name, typed_config=pack(settings), **fields)
+    return ListenerFilter(name=name, typed_config=pack(settings), filter_disabled=disabled_on)
 
 
-def _any_port(ports: Iterable[int]) -> dict[str, Any]:
-    rules = [{"destination_port_range": {"start": port, "end": port + 1}} for port in sorted(ports)]
-    return {"or_match": {"rules": rules}} if len(rules) > 1 else rules[0]
+def _any_port(ports: Iterable[int]) -> _Ports:
+    rules = [
+        _Ports(destination_port_range={"start": port, "end": port + 1}) for port in sorted(ports)
+    ]
+    return _Ports(or_match={"rules": rules}) if len(rules) > 1 else rules[0]
 
 
-def _range(address: str) -> dict[str, Any]:
+def _range(address: str) -> CidrRange:
     network = ip_network(address)
-    return {"address_prefix": str(network[0]), "prefix_len": {"value": network.prefixlen}}
+    return CidrRange(address_prefix=str(network[0]), prefix_len={"value": network.prefixlen})

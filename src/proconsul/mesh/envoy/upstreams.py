@@ -14,7 +14,9 @@ import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from envoy.config.cluster.v3 import cluster_pb2
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.cluster.v3.outlier_detection_pb2 import OutlierDetection
+from envoy.config.core.v3.protocol_pb2 import KeepaliveSettings
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from msgspec import Struct
 from msgspec.structs import replace
@@ -221,11 +223,11 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     # Servers in Go refuse a handshake that offers no protocol that they know.
     alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
     if wanted.is_plain and settings.text("envoy_cluster_json"):
-        cluster = parse_resource(settings, "envoy_cluster_json")
+        cluster = parse_resource(settings, "envoy_cluster_json", Cluster)
         socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
         cluster.transport_socket.CopyFrom(socket)
         yield XdsResource.of(cluster.name, cluster)
-        if cluster.type == cluster_pb2.Cluster.EDS:
+        if cluster.type == Cluster.EDS:
             name = cluster.eds_cluster_config.service_name or cluster.name
             yield assignment(name, priorities)[0]
         return
@@ -240,11 +242,9 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
     if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.fails_over:
         # All calls share one connection, so only a ping shows that the route is dead.
-        pings = {
-            "connection_idle_interval": clusters.duration(PING_AFTER_S),
-            "timeout": cluster.connect_timeout,
-        }
-        clusters.use_http2(cluster, connection_keepalive=pings)
+        idle = clusters.duration(PING_AFTER_S)
+        pings = KeepaliveSettings(connection_idle_interval=idle, timeout=cluster.connect_timeout)
+        clusters.use_http2(cluster, pings)
     _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
     clusters.set_limits(cluster, settings.block("limits"))
     resources = clusters.with_endpoints(cluster, priorities)
@@ -252,7 +252,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     yield from resources if is_known else resources[:1]
 
 
-def _set_ejection(detection: Any, check: Settings, wanted: _Cluster) -> None:
+def _set_ejection(detection: OutlierDetection, check: Settings, wanted: _Cluster) -> None:
     """An endpoint is left out for 1 to 10 s after a failure, but never the last one that calls could use."""
     detection.max_ejection_percent.value = 100 if wanted.has_fallback else 99
     detection.enforcing_consecutive_5xx.value = 100
@@ -278,9 +278,9 @@ def _set_ejection(detection: Any, check: Settings, wanted: _Cluster) -> None:
 
 def _aggregate(name: str, members: Sequence[str]) -> Part:
     """Yields the cluster that leads to the first member that has a usable endpoint."""
-    cluster = cluster_pb2.Cluster(
+    cluster = Cluster(
         name=name,
-        lb_policy=cluster_pb2.Cluster.CLUSTER_PROVIDED,
+        lb_policy=Cluster.CLUSTER_PROVIDED,
         circuit_breakers=clusters.circuit_breakers(),
         common_lb_config={"healthy_panic_threshold": {"value": 0}},
     )

@@ -12,10 +12,7 @@ import logging
 import time
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
-from typing import Any
 
-import grpc
-import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
@@ -29,6 +26,7 @@ from proconsul.mesh.xds.subscriptions import (
     Subscriptions,
     XdsNack,
 )
+from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
@@ -39,7 +37,7 @@ from proconsul.util.errors import WireError
 
 log = logging.getLogger("proconsul.envoy")
 
-TOKEN_KEY = "x-consul-token"
+REQUEST_BYTES_MAX = 4 << 20
 FIRST_REQUEST_S_MAX = 3.0
 """How long the first request may take. Envoy sends it together with the stream's headers."""
 FIRST_REQUESTS_MAX, FIRST_REQUESTS_OF_CLIENT = 8, 2
@@ -49,6 +47,8 @@ NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
 FEW_NAMES_BYTES = 256 * 1024
 """A stream may use this much even beyond `ALL_NAMES_BYTES_MAX`. It is enough for hundreds of upstreams."""
 LARGE_MESSAGE_BYTES = 256 * 1024
+LARGE_RESPONSE_WAIT_S = 0.05
+"""How long a large response waits for the previous one, whose reader may be slow."""
 _LOGGED_CHARS_MAX = 4096
 
 ResourceWatch = Callable[[str, str, str], AsyncGenerator[ResourceSet, None]]
@@ -68,8 +68,8 @@ class SharedStreamState:
         self.watch = watch
         self.slots = slots
         self.metrics = Metrics()
-        self.on_decision: Callable[[str, str, str, str], None] = lambda *_: None
-        """Gets the peer, the token, the proxy's id and the denial, which is "" if the proxy is admitted."""
+        self.on_decision: Callable[[GrpcCall, str], None] = lambda *_: None
+        """Gets a proxy's call and the denial, which is "" if the proxy is admitted."""
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
@@ -77,6 +77,18 @@ class SharedStreamState:
         """How many responses all streams have sent."""
         self.refusals = 0
         """How many NACKs all streams have received."""
+        self._large_responses, self._last_sent = FairSemaphore(1), asyncio.Event()
+        self._last_sent.set()
+
+    async def send_large(self, call: GrpcCall, response: DeltaResponse) -> None:
+        """Sends large responses one after another, so that not all proxies hold a copy at the same time."""
+        async with self._large_responses.slot():
+            await wait_for_event(self._last_sent, LARGE_RESPONSE_WAIT_S)
+            sent = self._last_sent = asyncio.Event()
+        try:
+            await call.send(_encode(response))
+        finally:
+            sent.set()
 
     async def measure(self) -> None:
         """Updates the gauges twice in each interval of the metrics, until cancelled."""
@@ -91,27 +103,24 @@ class SharedStreamState:
 class XdsStream:
     """One connected Envoy."""
 
-    def __init__(
-        self, shared: SharedStreamState, context: grpc.aio.ServicerContext[Any, Any], peer: str
-    ) -> None:
-        self._shared, self._context, self._peer = shared, context, peer
+    def __init__(self, shared: SharedStreamState, call: GrpcCall) -> None:
+        self._shared, self._call = shared, call
         self._names_bytes = 0
         self._subscriptions = Subscriptions()
         self._wake = asyncio.Event()
         self._admitted = asyncio.Event()
         """Set when the proxy exists and its token is valid. Its requests are not read before that."""
-        self._end: tuple[grpc.StatusCode, str] | None = None
+        self._end: tuple[Status, str] | None = None
         self._proxy_id = ""
         self._began = time.monotonic()
 
-    async def run(self) -> tuple[grpc.StatusCode, str]:
-        """Serves until one side ends the stream. Returns the status and the text that say why."""
-        if (denial := await self._denial()) is not None:
-            self._report(denial)
-            return grpc.StatusCode.PERMISSION_DENIED, denial
-        slots, token = self._shared.slots, self._token()
+    async def run(self) -> None:
+        """Serves until Envoy ends the stream. Raises `GrpcError` or `WireError` if we end it."""
+        await self._check_token()
+        slots, token = self._shared.slots, self._call.token
+        lease = asyncio.timeout(None)
         try:
-            async with asyncio.timeout(None) as lease:
+            async with lease:
                 displace = partial(lease.reschedule, 0.0)
                 try:
                     if slots.take(token, displace):
@@ -119,26 +128,22 @@ class XdsStream:
                 finally:
                     slots.release(token, displace)
         except TimeoutError:
+            if not lease.expired():
+                raise
             log.warning(
                 "disconnecting proxy %s, because its token has too many streams", self._proxy_id
             )
-        return (
-            grpc.StatusCode.RESOURCE_EXHAUSTED,
-            f"this agent serves {slots.count} proxies already",
+        raise GrpcError(
+            Status.RESOURCE_EXHAUSTED, f"this agent serves {slots.count} proxies already"
         )
 
-    async def _serve(self) -> tuple[grpc.StatusCode, str]:
-        client.set(("xds", self._peer.rpartition(":")[0], self._token()))
-        try:
-            async with self._shared.first_requests.slot():
-                self._proxy_id, first = await _decode(await self._first_request())
-        except WireError as error:
-            return grpc.StatusCode.INVALID_ARGUMENT, str(error)
+    async def _serve(self) -> None:
+        client.set(("xds", self._call.peer.address[0], self._call.token))
+        async with self._shared.first_requests.slot():
+            self._proxy_id, first = await _decode(await self._first_request())
         if not self._proxy_id:
-            return (
-                grpc.StatusCode.INVALID_ARGUMENT,
-                "the first request has no node id (the proxy's)",
-            )
+            raise WireError("the first request has no node id (the proxy's)")
+        self._call.subject = self._proxy_id
         log.info("proxy %s connected", self._proxy_id)
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
@@ -148,35 +153,31 @@ class XdsStream:
                 await self._send()
         finally:
             self._shared.names_bytes -= self._names_bytes
-        status, reason = self._end or (grpc.StatusCode.OK, "")
-        log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
-        return status, reason
+            status, reason = self._end or (Status.OK, "")
+            log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
+        if status is not Status.OK:
+            raise GrpcError(status, reason)
 
-    async def _denial(self) -> str | None:
-        """Returns why the token may not act for any proxy, or None. Nothing is read from a denied peer."""
+    async def _check_token(self) -> None:
+        """Raises `GrpcError` if the token may not act for any proxy. Nothing is read from a denied peer."""
         try:
-            async with contextlib.aclosing(self._shared.watch("", self._token(), "")) as watching:
+            async with contextlib.aclosing(
+                self._shared.watch("", self._call.token, "")
+            ) as watching:
                 await anext(watching, None)
         except ProxyDeniedError as error:
-            return str(error)
+            raise GrpcError(Status.PERMISSION_DENIED, str(error)) from error
         except UnknownProxyError:
             pass
-        return None
 
-    async def _first_request(self) -> Any:
-        try:
+    async def _first_request(self) -> bytes:
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(FIRST_REQUEST_S_MAX):
-                first = await self._context.read()
-        except TimeoutError:
-            first = None
-        if first is None or first is grpc.aio.EOF:
-            await self._context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no request came")
-        return first
+                if (first := await self._call.receive(REQUEST_BYTES_MAX)) is not None:
+                    return first
+        raise GrpcError(Status.DEADLINE_EXCEEDED, "no request came")
 
-    def _report(self, denial: str) -> None:
-        self._shared.on_decision(self._peer, self._token(), self._proxy_id, denial)
-
-    def _finish(self, status: grpc.StatusCode, reason: str) -> None:
+    def _finish(self, status: Status, reason: str) -> None:
         if self._end is None:
             self._end = (status, reason)
         self._wake.set()
@@ -189,16 +190,17 @@ class XdsStream:
             while True:
                 self._handle(request)
                 del request  # it may have megabytes, and the next one may never come
-                data = await self._context.read()
-                if data is grpc.aio.EOF:
-                    self._finish(grpc.StatusCode.OK, "")
+                if (data := await self._call.receive(REQUEST_BYTES_MAX)) is None:
+                    self._finish(Status.OK, "")
                     return
                 # Sending a change to other proxies is more urgent than reading this acknowledgement.
                 await checkpoint()
                 _, request = await _decode(data)
                 del data
+        except GrpcError as error:
+            self._finish(error.status, str(error))
         except WireError as error:
-            self._finish(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
+            self._finish(Status.RESOURCE_EXHAUSTED, str(error))
 
     def _handle(self, request: DeltaRequest) -> None:
         """Raises `WireError` if the peer exceeds a bound."""
@@ -226,25 +228,24 @@ class XdsStream:
     async def _follow(self, naming_domain: str) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
         try:
-            watching = self._shared.watch(self._proxy_id, self._token(), naming_domain)
+            watching = self._shared.watch(self._proxy_id, self._call.token, naming_domain)
             async with contextlib.aclosing(watching):
                 async for resources in watching:
                     self._subscriptions.update(resources)
                     if not self._admitted.is_set():
-                        self._report("")
+                        self._shared.on_decision(self._call, "")
                         took_ms = (time.monotonic() - self._began) * 1000
                         self._shared.metrics.sample("consul.xds.server.streamStart", took_ms)
                     self._admitted.set()
                     self._wake.set()
-            self._finish(grpc.StatusCode.UNAVAILABLE, "the proxy's configuration has ended")
+            self._finish(Status.UNAVAILABLE, "the proxy's configuration has ended")
         except UnknownProxyError as error:
-            self._finish(grpc.StatusCode.NOT_FOUND, str(error))
+            self._finish(Status.NOT_FOUND, str(error))
         except ProxyDeniedError as error:
-            self._report(str(error))
-            self._finish(grpc.StatusCode.PERMISSION_DENIED, str(error))
+            self._finish(Status.PERMISSION_DENIED, str(error))
         except Exception as error:
             log.exception("configuration of proxy %s failed", self._proxy_id)
-            self._finish(grpc.StatusCode.INTERNAL, f"{type(error).__name__}: {error}")
+            self._finish(Status.INTERNAL, f"{type(error).__name__}: {error}")
 
     async def _send(self) -> None:
         clock = asyncio.get_running_loop().time
@@ -263,14 +264,9 @@ class XdsStream:
 
     async def _write(self, response: DeltaResponse) -> None:
         if sum(len(resource.body) for resource in response.resources) > LARGE_MESSAGE_BYTES:
-            await checkpoint()  # many proxies may get such a response at the same time
-        await self._context.write(_encode(response))
-
-    def _token(self) -> str:
-        for key, value in self._context.invocation_metadata() or ():
-            if key == TOKEN_KEY:
-                return value.decode() if isinstance(value, bytes) else str(value)
-        return ""
+            await self._shared.send_large(self._call, response)
+        else:
+            await self._call.send(_encode(response))
 
 
 async def _decode(data: bytes) -> tuple[str, DeltaRequest]:

@@ -15,12 +15,11 @@ from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.operator.types import TransferLeaderRequest, TransferLeaderResponse
 from proconsul.net.stream import Stream, StreamError
+from proconsul.proto import raft_pb2, valid_utf8
 from proconsul.rpc.dialer import Destination, Dialer, HopError, Purpose
-from proconsul.rpc.grpc.session import frame
-from proconsul.wire.protobuf import field
+from proconsul.rpc.grpc.call import TOKEN_KEY, frame
 
 TRANSFER_LEADER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
-TOKEN = "x-consul-token"
 
 
 async def transfer_leader(
@@ -39,7 +38,7 @@ async def transfer_leader(
         ":authority": "consul",
         ":path": TRANSFER_LEADER,
     }
-    headers |= {"content-type": "application/grpc", "te": "trailers", TOKEN: request.token}
+    headers |= {"content-type": "application/grpc", "te": "trailers", TOKEN_KEY: request.token}
     try:
         stream = await dialer.dial(to, Purpose.RPC_GRPC, deadline)
         async with aclosing(stream), asyncio.timeout_at(deadline):
@@ -47,7 +46,8 @@ async def transfer_leader(
             while not await _exchange(http2, stream):  # Consul 1.8 closes the connection here
                 pass
             http2.send_headers(1, list(headers.items()))
-            http2.send_data(1, frame(field(1, request.id)), end_stream=True)
+            message = raft_pb2.TransferLeaderRequest(id=valid_utf8(request.id))
+            http2.send_data(1, frame(message.SerializeToString()), end_stream=True)
             is_sent, trailers = True, dict[bytes, bytes]()
             while b"grpc-status" not in trailers:
                 for event in await _exchange(http2, stream):

@@ -2,69 +2,43 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from proconsul.domain.base import encode
-from proconsul.rpc.grpc.session import GrpcError, Status
-from proconsul.server.grpc.schema import SCHEMA
+from proconsul.proto import subscribe_pb2, valid_utf8
+from proconsul.proto.config_entries_pb2 import ConfigEntry, Permission
+from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.server.streaming.publisher import Event
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import unpack_text
-from proconsul.wire.protobuf import ProtoReader, field
+from proconsul.wire.proto_rows import covers, fill
 
 BATCH_BYTES = 1 << 20
 """A larger event is split, because clients refuse messages above 4 MiB."""
 
-_INDEX, _END_OF_SNAPSHOT, _NEW_SNAPSHOT, _BATCH = 1, 2, 3, 4
-_HEALTH, _CONFIG_ENTRY, _SERVICE = 10, 11, 12
-NEW_SNAPSHOT = field(_NEW_SNAPSHOT, 1)
+NEW_SNAPSHOT = subscribe_pb2.Event(new_snapshot=True).SerializeToString()
 """Tells a client that wanted to resume to discard its rows."""
 
-
-class _Kind(NamedTuple):
-    """The numbers of a kind of config entry: its topic, its enum value, and the field of its body."""
-
-    topic: int
-    number: int
-    body: int
-
-
 KINDS = {
-    "mesh": _Kind(3, 1, 5),
-    "service-resolver": _Kind(4, 2, 6),
-    "ingress-gateway": _Kind(5, 3, 7),
-    "service-intentions": _Kind(6, 4, 8),
-    "service-defaults": _Kind(8, 5, 9),
-    "jwt-provider": _Kind(16, 12, 16),
+    body.name.replace("_", "-"): subscribe_pb2.Topic.Value(body.name.upper())
+    for body in ConfigEntry.DESCRIPTOR.oneofs_by_name["body"].fields
 }
+"""The topic of each kind of config entry."""
 _SUBJECTS = {
-    1: Subject(Topic.HEALTH),
-    2: Subject(Topic.CONNECT),
-    7: Subject(Topic.SERVICE_LIST),
-} | {numbers.topic: Subject(Topic.CONFIG_ENTRIES, kind=kind) for kind, numbers in KINDS.items()}
+    subscribe_pb2.HEALTH: Subject(Topic.HEALTH),
+    subscribe_pb2.CONNECT: Subject(Topic.CONNECT),
+    subscribe_pb2.SERVICE_LIST: Subject(Topic.SERVICE_LIST),
+} | {topic: Subject(Topic.CONFIG_ENTRIES, kind=kind) for kind, topic in KINDS.items()}
 _EMPTY_TOPICS = range(9, 16)
 """The kinds of API gateways and of Consul Enterprise, which have no effect here."""
 
 
-class SubscribeRequest(NamedTuple):
-    """`last_index` is that of the client's rows, or 0. `subject` is None for an empty topic."""
-
-    subject: Subject | None
-    token: str
-    last_index: int
-    datacenter: str
-
-
-def decode_request(data: bytes) -> SubscribeRequest:
-    """Reads a request with a subject, or the plain key of Consul 1.10. Raises `GrpcError`, `WireError`."""
-    request = ProtoReader(data)
-    topic, is_wildcard = request.integer(1), request.integer(9)
-    if named := request.data(10):
-        name, namespace, partition, peer = map(ProtoReader(named).string, (1, 2, 3, 4))
-    else:
-        name, namespace, partition, peer = map(request.string, (2, 6, 7, 8))
-    if peer or {namespace, partition} - {"", "default"}:
+def subject_of(request: subscribe_pb2.SubscribeRequest) -> Subject | None:
+    """Returns what a request subscribes to, or None for an empty topic. Raises `GrpcError`."""
+    named = request.named_subject if request.named_subject.ByteSize() else request
+    topic, name, is_wildcard = request.topic, named.key, request.wildcard_subject
+    if named.peer or {named.namespace, named.partition} - {"", "default"}:
         raise GrpcError(
             Status.UNIMPLEMENTED, "proconsul has no peers, namespaces or partitions: omit them"
         )
@@ -80,12 +54,12 @@ def decode_request(data: bytes) -> SubscribeRequest:
         raise GrpcError(Status.INVALID_ARGUMENT, f"topic {topic} requires {needed}")
     elif not is_wildcard:
         subject = subject._replace(name=name)
-    return SubscribeRequest(subject, request.string(3), request.integer(4), request.string(5))
+    return subject
 
 
 def end_of_snapshot(index: int) -> bytes:
     """Returns the message at which a client begins to use a snapshot."""
-    return field(_INDEX, index) + field(_END_OF_SNAPSHOT, 1)
+    return subscribe_pb2.Event(index=index, end_of_snapshot=True).SerializeToString()
 
 
 def encode_event(
@@ -100,38 +74,42 @@ def encode_event(
     updates: list[bytes] = event.encodings.setdefault("grpc", [])
     rows = event.upserts + event.deletes
     while (at := len(updates)) < len(rows):
-        update = encode_update(subject, rows[at], is_delete=at >= len(event.upserts))
-        updates.append(field(1, field(_INDEX, event.index) + update))
+        is_delete = at >= len(event.upserts)
+        updates.append(encode_update(subject, rows[at], event.index, is_delete=is_delete))
         yield
-    messages, batch = [], bytearray()
-    for update in updates:
-        if batch and len(batch) + len(update) > BATCH_BYTES:
-            messages.append(field(_INDEX, previous_index) + field(_BATCH, bytes(batch)))
-            batch.clear()
-        batch += update
-    messages.append(field(_INDEX, index) + field(_BATCH, bytes(batch)))
+    messages, first, size = [], 0, 0
+    for at, update in enumerate(updates):
+        if size and size + len(update) > BATCH_BYTES:
+            messages.append(_encode_batch(previous_index, updates[first:at]))
+            first, size = at, 0
+        size += len(update)
+    messages.append(_encode_batch(index, updates[first:]))
     return [*messages, end_of_snapshot(index)] if event.is_snapshot else messages
 
 
-def encode_update(subject: Subject, row: Any, *, is_delete: bool) -> bytes:
-    """Returns the payload of an event about one row."""
+def _encode_batch(index: int, updates: list[bytes]) -> bytes:
+    return subscribe_pb2.Event(index=index, batch={"events": updates}).SerializeToString()
+
+
+def encode_update(subject: Subject, row: Any, index: int = 0, *, is_delete: bool) -> bytes:
+    """Returns the event about one row. Raises `WireError` for an unknown enum value."""
+    event = subscribe_pb2.Event(index=index)
     if subject.topic is Topic.SERVICE_LIST:
-        number, body = _SERVICE, row
+        event.service.is_delete, event.service.name = is_delete, valid_utf8(row)
     elif subject.is_health:
-        number, body = _HEALTH, SCHEMA.encode("Instance", unpack_text(encode(row)))
+        event.health.is_delete = is_delete
+        fill(event.health.instance, unpack_text(encode(row)))
     else:
-        number, body = _CONFIG_ENTRY, _config_entry(subject.kind, unpack_text(encode(row)))
-    return field(number, field(1, is_delete) + field(2, body))
+        event.config_entry.is_delete = is_delete
+        _fill_entry(event.config_entry.entry, subject.kind, unpack_text(encode(row)))
+    return event.SerializeToString()
 
 
-def _config_entry(kind: str, entry: dict[str, Any]) -> bytes:
+def _fill_entry(message: ConfigEntry, kind: str, entry: dict[str, Any]) -> None:
     for source in entry.get("Sources") or ():
-        if not all(SCHEMA.covers("Permission", each) for each in source.get("Permissions") or ()):
+        if not all(covers(Permission.DESCRIPTOR, each) for each in source.get("Permissions") or ()):
             # Without one of its conditions, a permission could allow more or deny less.
             source.update(Action="deny", Permissions=None)
-    return (
-        field(1, KINDS[kind].number)
-        + field(2, entry["Name"])
-        + field(4, SCHEMA.encode("Indexes", entry))
-        + field(KINDS[kind].body, SCHEMA.encode(kind, entry))
-    )
+    body = kind.replace("-", "_")
+    fill(message, entry | {"Kind": body})
+    fill(getattr(message, body), entry)

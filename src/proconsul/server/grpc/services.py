@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any
+
+from google.protobuf.message import Message
 
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
@@ -14,16 +16,20 @@ from proconsul.domain.base import encode
 from proconsul.domain.operator.types import TransferLeaderRequest
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.net.stream import PushStream
+from proconsul.proto import raft_pb2
+from proconsul.proto.peering_pb2 import BundleResponse, ListResponse, NameRequest
+from proconsul.proto.subscribe_pb2 import SubscribeRequest
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.blocking import AHEAD_S, wait_s
-from proconsul.rpc.grpc.session import GrpcCall, GrpcError, GrpcSession, Status
-from proconsul.rpc.grpc.transfer import TOKEN, TRANSFER_LEADER
+from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
+from proconsul.rpc.grpc.service import GrpcRouter, server_streaming, unary
+from proconsul.rpc.grpc.session import GrpcSession
+from proconsul.rpc.grpc.transfer import TRANSFER_LEADER
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.server.listener import StreamSlot
 from proconsul.rpc.server.session import Dispatch
 from proconsul.rpc.table import Method
-from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.grpc import messages
@@ -32,21 +38,26 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.server.streaming.publisher import Event, EventPublisher
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.wire.protobuf import ProtoReader, field
 
 SUBSCRIBE = "/subscribe.StateChangeSubscription/Subscribe"
 PEERING = "/hashicorp.consul.internal.peering.PeeringService/"
+_MISSING = {
+    PEERING: "proconsul does not implement {path}: use WAN federation instead of cluster peering"
+}
 
-_PEERING_READS: dict[str, tuple[Callable[[Authorizer, str], bool], bytes]] = {
-    "PeeringRead": (lambda authorizer, _: authorizer.peering_read(), b""),
-    "PeeringList": (lambda authorizer, _: authorizer.peering_read(), field(2, 1)),
-    "TrustBundleRead": (lambda authorizer, _: authorizer.service_write_any(), field(1, 1)),
+_PEERING_READS: dict[str, tuple[Callable[[Authorizer, str], bool], Message]] = {
+    "PeeringRead": (lambda authorizer, _: authorizer.peering_read(), ListResponse()),
+    "PeeringList": (lambda authorizer, _: authorizer.peering_read(), ListResponse(index=1)),
+    "TrustBundleRead": (
+        lambda authorizer, _: authorizer.service_write_any(),
+        BundleResponse(index=1),
+    ),
     "TrustBundleListByService": (
         lambda authorizer, service: authorizer.service_write(service),
-        field(1, 1),
+        BundleResponse(index=1),
     ),
 }
-"""The ACL check of each method, and its empty response with the index where Consul 1.14 expects it."""
+"""The ACL check of each method, and its empty response."""
 
 
 class GrpcServices:
@@ -61,51 +72,37 @@ class GrpcServices:
     ) -> None:
         self._context, self._routes = context, routes
         self._publisher, self._dispatch = publisher, dispatch
-        self._handlers: dict[str, Callable[[GrpcCall, bytes], Awaitable[None]]] = {
-            SUBSCRIBE: self._subscribe,
-            TRANSFER_LEADER: self._transfer_leader,
-            **{PEERING + name: partial(self._read_peering, name) for name in _PEERING_READS},
-        }
+        served = [
+            server_streaming(SUBSCRIBE, SubscribeRequest, self._subscribe),
+            unary(TRANSFER_LEADER, raft_pb2.TransferLeaderRequest, self._transfer, wraps_rpc=True),
+            *(unary(PEERING + name, NameRequest, self._read_peering) for name in _PEERING_READS),
+        ]
+        self._router = GrpcRouter(served, _MISSING, self._admit, self._audit)
 
     async def serve(
         self, stream: PushStream, limits: SharedLimits, stream_slot: StreamSlot
     ) -> None:
         """Serves one connection until it ends. Raises `StreamError`."""
-        await GrpcSession(stream, self._handle, limits, stream_slot).serve()
+        await GrpcSession(stream, self._router.handle, limits, stream_slot).serve()
 
-    async def _handle(self, call: GrpcCall) -> None:
-        path = call.metadata.get(":path", "")
-        if path not in self._handlers:
-            hint = ": use WAN federation instead of cluster peering" if PEERING in path else ""
-            raise GrpcError(Status.UNIMPLEMENTED, f"proconsul does not implement {path}{hint}")
-        try:
-            if path != TRANSFER_LEADER:
-                read = Method(path, QueryOptions, QueryMeta)
-                self._routes.request_limits.admit(read, call.peer.address)
-            await self._audited(path, call, await call.request())
-        except (BusyError, errors.RetryElsewhereError) as error:
-            raise GrpcError(Status.RESOURCE_EXHAUSTED, str(error)) from error
-        except WireError as error:
-            raise GrpcError(Status.INVALID_ARGUMENT, str(error)) from error
+    def _admit(self, call: GrpcCall) -> None:
+        read = Method(call.path, QueryOptions, QueryMeta)
+        self._routes.request_limits.admit(read, call.peer.address)
 
-    async def _audited(self, path: str, call: GrpcCall, body: bytes) -> None:
-        """Runs a method, and records a denied read. A transfer of leadership is recorded as an RPC."""
-        try:
-            await self._handlers[path](call, body)
-        except ProconsulError as error:
-            if (audit := self._context.audit) is not None and path != TRANSFER_LEADER:
-                subject, token = None, call.metadata.get(TOKEN, "")
-                if path == SUBSCRIBE:
-                    subject, token, *_ = messages.decode_request(body)
-                audit.grpc_failed(path, call.peer, token, subject.name if subject else "", error)
-            raise
+    def _audit(self, call: GrpcCall, error: ProconsulError) -> None:
+        if (audit := self._context.audit) is not None:
+            audit.grpc_failed(call.path, call.peer, call.token, call.subject, error)
 
-    async def _subscribe(self, call: GrpcCall, body: bytes) -> None:
-        subject, token, index, datacenter = messages.decode_request(body)
+    async def _subscribe(
+        self, call: GrpcCall, request: SubscribeRequest
+    ) -> AsyncGenerator[list[bytes], None]:
+        subject = messages.subject_of(request)
+        token, index, datacenter = request.token, request.index, request.datacenter
+        call.token, call.subject = token, subject.name if subject else ""
         reset = [messages.NEW_SNAPSHOT] if index else []
         if subject is None:
             await self._authorizer(token)
-            await call.send([*reset, messages.end_of_snapshot(1)])
+            yield [*reset, messages.end_of_snapshot(1)]
             await asyncio.Event().wait()
             return
         if datacenter in {"", self._context.datacenter}:
@@ -118,18 +115,18 @@ class GrpcServices:
                     previous, index = index, _index_after(index, event)
                     steps = messages.encode_event(subject, event, previous, index)
                     first = reset if event.is_snapshot else []
-                    await call.send(first + await run_steps(steps, internal=True))
+                    yield first + await run_steps(steps, internal=True)  # noqa: ASYNC119 - the caller closes it
         except errors.AccessDeniedError as error:
             # After any other status, the client would keep serving its rows to the revoked token.
             if index:
                 raise GrpcError(Status.ABORTED, str(error)) from error
             raise
 
-    async def _read_peering(self, name: str, call: GrpcCall, body: bytes) -> None:
+    async def _read_peering(self, call: GrpcCall, request: NameRequest) -> Message:
         """Answers a blocking query whose result is always empty, at index 1."""
-        is_allowed, response = _PEERING_READS[name]
-        authorizer = await self._authorizer(call.metadata.get(TOKEN, ""))
-        if not is_allowed(authorizer, ProtoReader(body).string(1)):
+        is_allowed, response = _PEERING_READS[call.path.removeprefix(PEERING)]
+        authorizer = await self._authorizer(call.token)
+        if not is_allowed(authorizer, request.name):
             raise errors.PermissionDeniedError
         try:
             index = int(call.metadata.get("min-query-index", "0"))
@@ -141,16 +138,14 @@ class GrpcServices:
             limit_s = wait_s(wait_ns, context.blocking_limits, context.rng)
             await asyncio.sleep(limit_s if index == 1 else min(limit_s, AHEAD_S))
         call.response_metadata = {"index": "1", "knownleader": str(context.contact()[0]).lower()}
-        await call.send([response])
+        return response
 
-    async def _transfer_leader(self, call: GrpcCall, body: bytes) -> None:
+    async def _transfer(self, call: GrpcCall, target: raft_pb2.TransferLeaderRequest) -> Message:
         request = TransferLeaderRequest(
-            token=call.metadata.get(TOKEN, ""),
-            datacenter=self._context.datacenter,
-            id=ProtoReader(body).string(1),
+            token=call.token, datacenter=self._context.datacenter, id=target.id
         )
         response = await self._rpc(call, methods.OPERATOR_TRANSFER_LEADER, request)
-        await call.send([field(1, response.success)])
+        return raft_pb2.TransferLeaderResponse(success=response.success)
 
     async def _authorizer(self, token: str) -> Authorizer:
         return self._routes.resolve_token(token) or await self._routes.resolve_token_later(token)

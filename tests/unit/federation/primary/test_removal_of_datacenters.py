@@ -156,6 +156,6 @@ def test_a_handshake_refuses_exactly_the_removed_datacenters(default_allows: boo
     accepted = [
         name
         for name in ("dc", "dc1", "dc3", "dc30", "eu-1", "eu-2")
-        if re.fullmatch(matcher["safe_regex"]["regex"], f"spiffe://a/ns/default/dc/{name}/svc/web")
+        if re.fullmatch(matcher.safe_regex.regex, f"spiffe://a/ns/default/dc/{name}/svc/web")
     ]
     assert accepted == ["dc", "dc1", "dc30", "eu-2"]

@@ -17,7 +17,7 @@ def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> N
     matchers = allowed_identities(ServiceAccess(dict.fromkeys(denied, False), others=True))
 
     def fits(uri: str) -> bool:
-        return any(re.fullmatch(matcher["safe_regex"]["regex"], uri) for matcher in matchers)
+        return any(re.fullmatch(matcher.safe_regex.regex, uri) for matcher in matchers)
 
     for name in {
         other,
@@ -30,4 +30,5 @@ def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> N
 
 
 def test_a_service_that_allows_nobody_has_a_matcher_because_none_would_allow_all() -> None:
-    assert allowed_identities(ServiceAccess({}, others=False)) == [{"exact": "nobody"}]
+    (matcher,) = allowed_identities(ServiceAccess({}, others=False))
+    assert matcher.exact == "nobody"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.listener.v3.listener_pb2 import Listener
 
 from proconsul.domain.catalog.types import ConnectProxyConfig, Upstream
 from proconsul.mesh.envoy.escape_hatches import has_resources, parse_resource
@@ -17,12 +19,15 @@ def test_settings_give_their_messages_or_errors() -> None:
     assert has_resources(proxy)
     assert proxy.upstreams is not None
     own, upstream = Settings(proxy.config), Settings(proxy.upstreams[0].config)
-    assert (parse_resource(own, "envoy_local_cluster_json").name, own.text("protocol")) == (
+    assert (
+        parse_resource(own, "envoy_local_cluster_json", Cluster).name,
+        own.text("protocol"),
+    ) == (
         "own",
         "http",
     )
     with pytest.raises(ValueError, match="correct envoy_listener_json"):
-        parse_resource(upstream, "envoy_listener_json")
+        parse_resource(upstream, "envoy_listener_json", Listener)
 
 
 def test_other_settings_need_no_parsing() -> None:

@@ -61,7 +61,7 @@ def _listener(resources: ResourceSet) -> Any:
 
 def test_a_denied_name_with_a_slash_does_not_deny_its_prefix() -> None:
     (matcher,) = allowed_identities(ServiceAccess({"a/b": False}, others=True))
-    assert "|a(?:[^/?#/][^/?#]*)?|" in matcher["safe_regex"]["regex"]
+    assert "|a(?:[^/?#/][^/?#]*)?|" in matcher.safe_regex.regex
 
 
 def test_a_service_may_allow_ten_thousand_sources() -> None:

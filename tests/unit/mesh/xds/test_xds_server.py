@@ -16,11 +16,13 @@ from envoy.service.discovery.v3 import discovery_pb2
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.xds import stream as xds_stream
-from proconsul.mesh.xds.server import SERVICE, XdsConfig, XdsServer
+from proconsul.mesh.xds.server import SERVICE
 from proconsul.mesh.xds.stream import ResourceWatch
 from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
+from proconsul.rpc.grpc.call import TOKEN_KEY
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from tests.support.control_plane import ControlPlane
 from tests.support.event_loops import on_both_loops
 
 RESOURCES = ResourceSet.of(
@@ -54,13 +56,13 @@ class Source:
 
 
 Dial = Callable[..., Any]
-Scenario = Callable[[XdsServer, Source, Dial], Awaitable[None]]
+Scenario = Callable[[ControlPlane, Source, Dial], Awaitable[None]]
 
 
 @contextlib.asynccontextmanager
-async def serving(watch: ResourceWatch, **config: Any) -> AsyncIterator[tuple[XdsServer, Dial]]:
+async def serving(watch: ResourceWatch, **config: Any) -> AsyncIterator[tuple[ControlPlane, Dial]]:
     """A server, and a function that opens a stream to it."""
-    server = XdsServer(XdsConfig(binds=("127.0.0.1:0",), **config), watch)
+    server = ControlPlane(watch, **config)
     await server.start()
     try:
         async with grpc.aio.insecure_channel(f"127.0.0.1:{server.ports[0]}") as channel:
@@ -76,7 +78,7 @@ async def serving(watch: ResourceWatch, **config: Any) -> AsyncIterator[tuple[Xd
 
 
 @asynccontextmanager
-async def xds_server(**config: Any) -> AsyncIterator[tuple[XdsServer, Source, Dial]]:
+async def xds_server(**config: Any) -> AsyncIterator[tuple[ControlPlane, Source, Dial]]:
     source = Source()
     async with serving(source.watch, **config) as (server, dial):
         yield server, source, dial
@@ -104,14 +106,14 @@ async def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
 async def test_a_connection_without_a_stream_is_closed(
     sent: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proconsul.mesh.xds.server.HANDSHAKE_S", 0.5)
+    monkeypatch.setattr("proconsul.rpc.grpc.ports.HANDSHAKE_S", 0.5)
     monkeypatch.setattr("proconsul.mesh.xds.server.IDLE_S", 0.5)
     async with xds_server() as (server, _, _):
         reader, writer = await asyncio.open_connection("127.0.0.1", server.ports[0])
         writer.write(sent)
-        # If the server neither closes nor announces that it will, the time limit of `serving` fails the test.
+        # If the server does not close, the time limit of `serving` fails the test.
         with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
-            while (data := await reader.read(4096)) and b"max_idle" not in data:
+            while await reader.read(4096):
                 pass
 
 
@@ -134,7 +136,7 @@ async def test_stream_from_start_to_end() -> None:
         await call.done_writing()
         assert (await status_of(call))[0] is grpc.StatusCode.OK
         await ended(server)
-        assert (server.refusals, source.closed) == (1, 1)
+        assert (server.shared.refusals, source.closed) == (1, 1)
         assert source.token == "secret"
 
 
@@ -150,7 +152,7 @@ async def test_requests_of_unauthorized_clients_are_not_examined(
         assert handled == []
 
 
-async def ended(server: XdsServer) -> None:
+async def ended(server: ControlPlane) -> None:
     """The caller has its status before the server has closed the stream."""
     async with asyncio.timeout(10):
         while server.streams:  # noqa: ASYNC110 - there is no hook for it
@@ -196,7 +198,7 @@ async def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: b
     async with xds_server(streams_max=2, acls=True) as (server, _, dial):
 
         async def connected(token: str, *, subscribes: bool = True) -> Any:
-            call = dial(metadata=((xds_stream.TOKEN_KEY, token),))
+            call = dial(metadata=((TOKEN_KEY, token),))
             if subscribes:
                 await call.write(request(proxy_id="gw"))
                 assert (await call.read()).type_url == CLUSTER
@@ -221,7 +223,7 @@ async def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
         for proxy in proxies:
             await proxy.write(request(proxy_id="gw"))
             await proxy.read()
-        stranger = dial(metadata=((xds_stream.TOKEN_KEY, "invented"),))
+        stranger = dial(metadata=((TOKEN_KEY, "invented"),))
         assert (await status_of(stranger))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert all(proxy.cancel() for proxy in proxies), "they were still connected"
 
@@ -243,11 +245,11 @@ async def test_port_in_use_is_an_error_that_names_it() -> None:
     async with xds_server() as (server, source, _):
         bind = f"127.0.0.1:{server.ports[0]}"
         with pytest.raises(ProconsulError, match=bind):
-            await XdsServer(XdsConfig(binds=(bind,)), source.watch).start()
+            await ControlPlane(source.watch).start(server.ports[0])
 
 
 async def test_stop_closes_streams() -> None:
-    async with xds_server(stop_grace_s=0.05) as (server, source, dial):
+    async with xds_server() as (server, source, dial):
         call = dial()
         await call.write(request(proxy_id="gw"))
         await call.read()

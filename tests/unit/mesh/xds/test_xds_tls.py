@@ -16,28 +16,24 @@ from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.mesh.envoy.resources import LISTENER
-from proconsul.mesh.xds.server import SERVICE, XdsConfig, XdsServer
-from proconsul.mesh.xds.tls_relay import TlsRelay
+from proconsul.mesh.xds.server import SERVICE
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.tls import Tls
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
+from tests.support.control_plane import ControlPlane
 from tests.unit.mesh.xds.test_xds_server import Source, request, status_of
 
 
 @contextlib.asynccontextmanager
 async def _serving(
     ports: SecurePorts, address: tuple[str, int] | str
-) -> AsyncIterator[tuple[XdsServer, TlsRelay]]:
-    async with contextlib.aclosing(TlsRelay(ports.grpc)) as relay:
-        await relay.listen(address)
-        server = XdsServer(XdsConfig(binds=(), tls=relay), Source().watch)
-        await server.start()
-        try:
-            yield server, relay
-        finally:
-            await server.stop()
+) -> AsyncIterator[ControlPlane]:
+    server = ControlPlane(Source().watch)
+    async with contextlib.aclosing(server.listeners):
+        await server.listeners.listen(address, ports.grpc)
+        yield server
 
 
 def _settings(files: CertificateFiles, **more: Any) -> Tls:
@@ -69,12 +65,12 @@ async def test_with_verify_incoming_only_proxies_with_a_certificate_get_resource
     def channel(*given: bytes) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(*given), options)
 
-    async with _serving(ports, path if is_unix else ("127.0.0.1", port)) as (server, relay):
-        server.shared.on_decision = lambda peer, *_: peers.append(peer)
+    async with _serving(ports, path if is_unix else ("127.0.0.1", port)) as server:
+        server.shared.on_decision = lambda call, _: peers.append(call.peer)
         assert await _status(channel(*pems)) is grpc.StatusCode.OK
         assert await _status(channel(pems[0])) is not grpc.StatusCode.OK
-        assert await _status(grpc.aio.insecure_channel(relay.bind)) is not grpc.StatusCode.OK
-    assert [peer.rpartition(":")[0] for peer in peers] == ["unix" if is_unix else "ip:127.0.0.1"]
+        assert await _status(grpc.aio.insecure_channel(target)) is not grpc.StatusCode.OK
+    assert [peer.address[0] for peer in peers] == ["" if is_unix else "127.0.0.1"]
 
 
 async def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
@@ -91,7 +87,7 @@ async def test_streams_go_on_while_certificates_are_renewed_during_many_handshak
             await _names(port, authority.ca_file)
 
     async with (
-        _serving(ports, ("127.0.0.1", port)) as (server, _relay),
+        _serving(ports, ("127.0.0.1", port)) as server,
         grpc.aio.secure_channel(f"localhost:{port}", trust) as channel,
         TaskScope("") as scope,
     ):
@@ -125,14 +121,16 @@ async def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path)
 
 
 async def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:
+    async def listen_on_both(port: int) -> None:
+        async with contextlib.aclosing(ControlPlane(Source().watch).listeners) as listeners:
+            for host in "127.0.0.2", "127.0.0.1":
+                await listeners.listen((host, port))
+
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        config = XdsConfig(binds=(f"127.0.0.2:{port}", f"127.0.0.1:{port}"))
-        server = XdsServer(config, Source().watch)
         with pytest.raises(ProconsulError, match=r"cannot serve gRPC on 127\.0\.0\.1"):
-            await server.start()
-    await server.start()
-    await server.stop()
+            await listen_on_both(port)
+    await listen_on_both(port)
 
 
 async def _names(port: int, ca_file: str) -> list[str]:

@@ -24,7 +24,7 @@ async def grpc_session() -> AsyncIterator[tuple[GrpcClient, asyncio.Task[None]]]
     """Runs a test against a server that repeats a request 1,000 times. Nothing may stay behind."""
 
     async def handle(call: grpc.GrpcCall) -> None:
-        await call.send([await call.request() * 1000])
+        await call.send(await call.request() * 1000)
 
     tasks_before = asyncio.all_tasks()
     ends: Any = memory_pair()

@@ -1,0 +1,49 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class DeltaRequest(_message.Message):
+    __slots__ = ("node", "type_url", "subscribe", "unsubscribe", "versions", "nonce", "error", "subscribe_locators", "unsubscribe_locators")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    TYPE_URL_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIBE_FIELD_NUMBER: _ClassVar[int]
+    UNSUBSCRIBE_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    NONCE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIBE_LOCATORS_FIELD_NUMBER: _ClassVar[int]
+    UNSUBSCRIBE_LOCATORS_FIELD_NUMBER: _ClassVar[int]
+    node: Named
+    type_url: str
+    subscribe: _containers.RepeatedScalarFieldContainer[str]
+    unsubscribe: _containers.RepeatedScalarFieldContainer[str]
+    versions: _containers.RepeatedCompositeFieldContainer[Version]
+    nonce: str
+    error: Status
+    subscribe_locators: _containers.RepeatedCompositeFieldContainer[Named]
+    unsubscribe_locators: _containers.RepeatedCompositeFieldContainer[Named]
+    def __init__(self, node: _Optional[_Union[Named, _Mapping]] = ..., type_url: _Optional[str] = ..., subscribe: _Optional[_Iterable[str]] = ..., unsubscribe: _Optional[_Iterable[str]] = ..., versions: _Optional[_Iterable[_Union[Version, _Mapping]]] = ..., nonce: _Optional[str] = ..., error: _Optional[_Union[Status, _Mapping]] = ..., subscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ..., unsubscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ...) -> None: ...
+
+class Named(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class Version(_message.Message):
+    __slots__ = ("name", "version")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    version: str
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
+
+class Status(_message.Message):
+    __slots__ = ("message",)
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    message: str
+    def __init__(self, message: _Optional[str] = ...) -> None: ...

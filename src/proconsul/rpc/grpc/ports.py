@@ -1,0 +1,71 @@
+"""The listeners of `ports.grpc` and `ports.grpc_tls`. They open without loading `h2` or protobuf."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from proconsul.net.stream import PushStream
+from proconsul.net.tcp import TcpStream
+from proconsul.net.tcp_server import TcpServer
+from proconsul.net.tls import server_handshake
+from proconsul.util.address import host_port
+from proconsul.util.errors import ConfigError
+
+HANDSHAKE_S = 10.0
+"""The time for the TLS handshake and the first byte of HTTP/2."""
+CONNECTIONS_MAX = 2100
+"""The limit for each listener, so that idle connections cannot use up the agent's file descriptors."""
+
+
+class GrpcPorts:
+    """Accepts connections, and passes each to `serve` once the peer has sent something."""
+
+    def __init__(self, serve: Callable[[PushStream], Awaitable[None]]) -> None:
+        self._serve = serve
+        self._listeners: list[TcpServer] = []
+
+    async def listen(
+        self, address: tuple[str, int] | str, tls: Callable[[], ssl.SSLContext] | None = None
+    ) -> TcpServer:
+        """Opens a TCP port, or a Unix socket for a path. Raises `ConfigError`.
+
+        `tls` is called for every handshake, so that certificates may change.
+        """
+        listener = TcpServer(
+            partial(self._accept, tls), name="grpc", max_connections=CONNECTIONS_MAX
+        )
+        self._listeners.append(listener)
+        try:
+            if isinstance(address, str):
+                await listener.start_unix(address)
+            else:
+                await listener.start(*address)
+        except OSError as error:
+            setting = "ports.grpc_tls" if tls else "ports.grpc"
+            problem = f"cannot serve gRPC on {format_address(address)}: {error}; change {setting}"
+            raise ConfigError(problem) from error
+        return listener
+
+    async def aclose(self) -> None:
+        """Closes the listeners and their connections."""
+        for listener in self._listeners:
+            await listener.aclose()
+
+    async def _accept(self, tls: Callable[[], ssl.SSLContext] | None, tcp: TcpStream) -> None:
+        deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
+        stream = await server_handshake(tcp, tls(), deadline=deadline) if tls else tcp
+        try:
+            async with asyncio.timeout_at(deadline):
+                first_byte = await stream.peek()
+        except TimeoutError:
+            return
+        if first_byte is not None:
+            await self._serve(stream)
+
+
+def format_address(address: tuple[str, int] | str) -> str:
+    """Returns `host:port` or `unix:path`."""
+    return f"unix:{address}" if isinstance(address, str) else host_port(address)
