@@ -20,6 +20,7 @@ from proconsul.domain.acl.names import Scope
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
@@ -122,8 +123,8 @@ class ServerInMemory:
             "sessions": sessions(context),
             "operator": operator(context, self.raft, views, network),
             "federation": federation_states(
-                context, SimpleNamespace(replicator=SimpleNamespace(run=None))
-            ),  # type: ignore[arg-type]
+                context, context, FederationStateAntiEntropy(context), None
+            ),
         }
         self.table = EndpointTable(
             endpoint for subsystem in self.subsystems.values() for endpoint in subsystem.endpoints

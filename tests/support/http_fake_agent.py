@@ -17,6 +17,7 @@ from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
 from proconsul.domain.federation import states as f
 from proconsul.domain.kv import types as kv
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
@@ -194,7 +195,7 @@ class FakeAgent:
         return NOBODY if token == "nobody" else AllowAll()
 
     async def federation_status(self, token: str) -> Any:
-        return {"Datacenters": []}
+        return FederationStatus("s1", "dc1", (), "dc1", leader=True, healthy=True, route="")
 
 
 def web_instance(tags: list[str] | None = None, status: str = "passing") -> c.CheckServiceNode:

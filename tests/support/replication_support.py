@@ -23,8 +23,8 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.primary.following import replication
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
-from proconsul.federation.status.port import FederationPort
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.ca.handover import PROPAGATION_S
 from proconsul.mesh.config_entries.endpoints import config_entries
@@ -72,13 +72,12 @@ class Datacenter(ServerInMemory):
         )
         tokens = resolver(context)
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
-        network: Any = SimpleNamespace(gossip=None, dialer=None, federation=None)
         self._subsystems = [
             access_control(context, tokens),
             certificate_authority(context, None),
             config_entries(context),
             intentions(context),
-            federation_states(context, FederationPort(context, network, context, None)),
+            federation_states(context, context, FederationStateAntiEntropy(context), None),
         ]
         self.loops = {kind: loop for s in self._subsystems for kind, loop in s.replicators.items()}
         serving = [*self._subsystems, self.subsystems["operator"], replication(context, self.loops)]

@@ -11,7 +11,9 @@ import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from proconsul.agent.access import Access
 from proconsul.agent.certificate_reporter import CertificateReporter
@@ -45,6 +47,10 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.federation.status.status_report import FederationStatus
+
 
 log = logging.getLogger("proconsul.agent")
 
@@ -285,10 +291,8 @@ class Agent:
             return
         identity, cause = self.settings.identity, ""
         with suppress(ProconsulError):  # only servers make the report
-            rows = (await self.core.federation_status(token))["Datacenters"]
-            cause = "".join(
-                f" ({row['Cause']})" for row in rows if row["Primary"] and "Cause" in row
-            )
+            rows = (await self.core.federation_status(token)).datacenters
+            cause = "".join(f" ({row.cause})" for row in rows if row.primary and row.cause)
         raise PermissionDeniedError(
             f"no token can be checked, because the servers of {identity.primary_datacenter} are not "
             f"reachable{cause}. For the remedy: on a server of {identity.datacenter}, run `proconsul "
@@ -297,12 +301,12 @@ class Agent:
             "set it to a random secret and restart the agent"
         )
 
-    async def federation_status(self, token: str) -> Mapping[str, Any]:
-        """Returns the state of the federation, for JSON. Raises `DefinitionError` on clients."""
+    async def federation_status(self, token: str) -> FederationStatus:
+        """Returns the state of the federation. Raises `DefinitionError` on clients."""
         await self.require_verifiable(token)
         await self.access.require_federation_read(token)
         report = await self.core.federation_status(token)
-        return {**report, "Certificates": self.certificates.report()}
+        return replace(report, certificates=self.certificates.report())
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from proconsul.cluster.identity import Identity
+from proconsul.domain.enrolment.held_certificates import CertificateRow
 from proconsul.net.tls_config import TlsContexts
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -158,20 +159,20 @@ class CertificateWatch:
             use.name, certificate.subject, _text(certificate.not_after), use.remedy,
         )  # fmt: skip
 
-    def report(self) -> list[Mapping[str, Any]]:
+    def report(self) -> tuple[CertificateRow, ...]:
         """One row for each certificate in use, for `federation status`."""
         now = _utc(self._clock())
-        return [
-            {
-                "Use": use.name,
-                "Subject": certificate.subject,
-                "ValidUntil": _text(certificate.not_after),
-                "EndsSoon": certificate.ends_soon(now),
-                "Remedy": use.remedy if certificate.ends_soon(now) else "",
-            }
+        return tuple(
+            CertificateRow(
+                use.name,
+                certificate.subject,
+                _text(certificate.not_after),
+                certificate.ends_soon(now),
+                use.remedy if certificate.ends_soon(now) else "",
+            )
             for use in self.uses
             if (certificate := self._known.get(use.name)) is not None
-        ]
+        )
 
 
 def _utc(seconds: float) -> datetime:

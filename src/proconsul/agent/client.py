@@ -56,6 +56,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
+    from proconsul.federation.status.status_report import FederationStatus
     from proconsul.federation.transport.gateway_federation import Federation
 
 log = logging.getLogger("proconsul.client")
@@ -314,7 +315,7 @@ class ClientCore:
         """The certificate between agents."""
         return agent_certificate(self.tls)
 
-    async def federation_status(self, _token: str) -> dict[str, Any]:
+    async def federation_status(self, _token: str) -> FederationStatus:
         """Always raises `DefinitionError`: only servers federate."""
         raise DefinitionError(
             "federation status is known to servers alone: ask a server's HTTP address"

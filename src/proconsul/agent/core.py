@@ -8,7 +8,7 @@ an agent works with either of them and does not ask which one it has.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
@@ -26,6 +26,7 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
+    from proconsul.federation.status.status_report import FederationStatus
     from proconsul.federation.transport.gateway_federation import Federation
 
 
@@ -121,7 +122,7 @@ class AgentCore(Protocol):
         """The certificates that the core uses."""
         ...
 
-    async def federation_status(self, token: str, /) -> dict[str, Any]:
+    async def federation_status(self, token: str, /) -> FederationStatus:
         """The state of the federation, for `federation status`. Raises `DefinitionError` on clients."""
         ...
 

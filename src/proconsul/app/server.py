@@ -21,7 +21,8 @@ from proconsul.cluster.versions import may_vote
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.primary.removal.enforcement import keep_out
-from proconsul.federation.status.port import FederationPort
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
+from proconsul.federation.status.reporter import StatusReporter
 from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
@@ -57,6 +58,7 @@ from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
+from proconsul.server.subsystem import replicators_of
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
 from proconsul.server.usage_metrics import measure_usage
 from proconsul.telemetry.metrics import Metrics
@@ -161,8 +163,15 @@ class Server:
         )
         self._guard = QuorumGuard(self.context, self.raft, network.gossip.servers_for)
         self.views = RaftViews(self.raft, network.gossip.servers_for, self._guard.declines_vote)
-        self.federation_port = FederationPort(
-            self.context, network, self.routes, self.tls, self.federation
+        self.gateway_publisher = FederationStateAntiEntropy(self.context)
+        self.status_reporter = StatusReporter(
+            self.context,
+            network,
+            self.routes,
+            self.tls,
+            self.federation,
+            self.gateway_publisher,
+            lambda: replicators_of(self.subsystems),
         )
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.role_exchange = RoleExchange(self.context, network, self.routes)

@@ -13,7 +13,7 @@ from proconsul.agent.certificates import Use, agent_certificate, mesh_certificat
 from proconsul.app.server import Server
 from proconsul.config.reload import with_reloaded
 from proconsul.domain.catalog.types import SERF_CHECK_ID
-from proconsul.federation.status.replication import federation_status
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.dependencies import Dependencies
@@ -113,6 +113,6 @@ class ServerCore:
         identity, connect = self.server.config.identity, self.server.store.connect
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
-    async def federation_status(self, token: str) -> dict[str, Any]:
+    async def federation_status(self, token: str) -> FederationStatus:
         """Ask all datacenters how they are, for at most `STATUS_S`."""
-        return await federation_status(self.server, token)
+        return await self.server.status_reporter.report(token)

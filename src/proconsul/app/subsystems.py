@@ -45,6 +45,7 @@ def subsystems(server: Server) -> list[Subsystem]:
     """Returns all subsystems, in the order in which a new leader prepares them."""
     context, network, wan = server.context, server.network, server.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
+    locator = server.federation.locator if server.federation else None
     found = [
         access_control(context, server.acl),
         operator(context, server.raft, server.views, network),
@@ -66,10 +67,10 @@ def subsystems(server: Server) -> list[Subsystem]:
             server.routes,
         ),
         prepared_queries(context, server.acl, datacenters),
-        federation_states(context, server.federation_port),
+        federation_states(context, server.routes, server.gateway_publisher, locator),
     ]
     replicators = replicators_of(found)
-    relay, port = ReportRelay(context, network.router, server.routes), server.federation_port
+    relay, status = ReportRelay(context, network.router, server.routes), server.status_reporter
     planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
     promotions = Promotions(
         context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)
@@ -84,6 +85,12 @@ def subsystems(server: Server) -> list[Subsystem]:
         replication(context, replicators),
         server.scheduled_snapshots.subsystem(),
         reports(
-            context, relay, port, replicators, server.raft, server.views, server.scheduled_snapshots
+            context,
+            relay,
+            status,
+            replicators,
+            server.raft,
+            server.views,
+            server.scheduled_snapshots,
         ),
     ]

@@ -3,13 +3,35 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
 
 from proconsul.cli.command import Command, columnize
-from proconsul.cli.errors import UsageError
+from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.config.goflags import Flag, FlagError, Parsed, parse
+from proconsul.domain.base import prepared
+
+if TYPE_CHECKING:
+    from proconsul.diagnostics.inventory.client import Gap
+    from proconsul.diagnostics.inventory.consequences import Consequence
+    from proconsul.federation.status.overview.findings import Problem
+    from proconsul.federation.status.reports import Probe
+
+T = TypeVar("T")
 
 LINE_CHARS = 100
+
+
+def decode_report(document: object, kind: type[T]) -> T:
+    """Returns parsed JSON as the struct from which the agent made it. Raises `CommandError`.
+
+    For -json, print the document itself, which also has the fields of a newer agent.
+    """
+    problem = "the agent's report cannot be read, so use the agent's version of proconsul"
+    with error_prefix(problem, msgspec.ValidationError):
+        return msgspec.convert(document, prepared(kind))
 
 
 def only_argument(command: Command, parsed: Parsed, what: str) -> str:
@@ -43,9 +65,9 @@ def printable(text: str) -> str:
     return "".join(char if char.isprintable() else "?" for char in text)
 
 
-def failing_part(failure: Mapping[str, str]) -> str:
+def failing_part(failure: Probe | Problem) -> str:
     """Returns a word for the part that is at fault. Older servers report only the hop."""
-    return failure.get("Part") or failure.get("Hop", "")
+    return failure.part or failure.hop
 
 
 def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
@@ -54,11 +76,11 @@ def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
         yield columnize([head, *cells])
 
 
-def findings(rows: Iterable[Mapping[str, str]]) -> Iterator[str]:
+def findings(rows: Iterable[Gap | Consequence]) -> Iterator[str]:
     """Yields a paragraph for each reason and remedy, with all datacenters that it concerns."""
     datacenters: dict[tuple[str, str], list[str]] = {}
     for row in rows:
-        datacenters.setdefault((row["Reason"], row["Remedy"]), []).append(row["Datacenter"])
+        datacenters.setdefault((row.reason, row.remedy), []).append(row.datacenter)
     for (reason, remedy), names in datacenters.items():
         lines = f"{', '.join(names)}: {reason}", f"  what to do: {remedy}"
         yield "\n".join(

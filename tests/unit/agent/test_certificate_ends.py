@@ -40,11 +40,11 @@ async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
     assert line.startswith("WARNING certificate ends soon: use=agent TLS subject=CN=first")
     assert line.endswith("renew it")
     assert await logged(now + 11 * HOUR_S) == [], "once a day"
-    assert watch.report()[0]["EndsSoon"]
+    assert watch.report()[0].ends_soon
     (line,) = await logged(now + 35 * HOUR_S)
     assert line.startswith("ERROR certificate has expired")
 
     shown[0] = pems[1]
     (line,) = await logged(now)
     assert "subject=CN=second" in line
-    assert not watch.report()[0]["EndsSoon"]
+    assert not watch.report()[0].ends_soon

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.federation.status import collector as status
+from proconsul.federation.status.vantage import WanServer
 from proconsul.rpc.routing.outages import PROBED_MAX, Outages
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.bootstrap import Bootstrapper
@@ -37,7 +38,7 @@ async def test_only_so_many_failed_datacenters_are_probed() -> None:
 
 
 def test_the_status_report_has_all_known_datacenters_and_only_so_many_others() -> None:
-    servers = [status.WanServer("s", f"dc{n}", ("::1", 1), "alive") for n in range(1000)]
+    servers = [WanServer("s", f"dc{n}", ("::1", 1), "alive") for n in range(1000)]
     found = status._by_datacenter(servers, {"dc999"})
     assert len(found) == 1 + status.STRANGERS_MAX
     assert len(found["dc999"]) == 1

@@ -77,7 +77,7 @@ def test_the_checks_of_a_gateway_are_compared_by_their_status() -> None:
 async def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() -> None:
     gateways = [c.CheckServiceNode(checks=[c.HealthCheck(output="x" * 1_000_000)] * 8)] * 512
     no_server: Any = None
-    publishing = anti_entropy.FederationStateAntiEntropy(no_server, int)
+    publishing = anti_entropy.FederationStateAntiEntropy(no_server)
     with pytest.raises(DomainError, match="remove checks from their nodes"):
         await publishing._publish(gateways)
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import time
-from typing import Any
+from collections.abc import Sequence
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import API_FLAGS, CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.reports import decode_report
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+from proconsul.domain.enrolment.agent_ca import Awaited, RotationStatus
 
 PATH = "/v1/operator/agent-ca"
 POLL_S = 0.5
@@ -29,34 +31,34 @@ _LEFT_BEHIND = (
 )
 
 
-def _rows(title: str, rows: list[dict[str, str]]) -> str:
-    return "\n".join([title, *(f"  {row['Name']} {row['Reason']}" for row in rows)])
+def _rows(title: str, rows: Sequence[Awaited]) -> str:
+    return "\n".join([title, *(f"  {row.name} {row.reason}" for row in rows)])
 
 
-def _show(status: Any) -> None:
-    out(f"Trusted roots: {', '.join(root[:16] for root in status['Roots'])}")
-    out(f"Agents that have confirmed: {status['Confirmed']}")
-    if status["Waiting"]:
-        out(_rows("Waiting for:", status["Waiting"]))
-    if status["Skipped"]:
-        out(_rows("Skipped:", status["Skipped"]))
+def _show(status: RotationStatus) -> None:
+    out(f"Trusted roots: {', '.join(root[:16] for root in status.roots)}")
+    out(f"Agents that have confirmed: {status.confirmed}")
+    if status.waiting:
+        out(_rows("Waiting for:", status.waiting))
+    if status.skipped:
+        out(_rows("Skipped:", status.skipped))
         out(_LEFT_BEHIND)
 
 
 def _status(parsed: Parsed) -> int:
     with error_prefix("Error reading the agents' CA"):
-        status = connect(parsed).get(PATH)
-    out(_PHASES[status["Phase"]])
+        status = decode_report(connect(parsed).get(PATH), RotationStatus)
+    out(_PHASES[status.phase])
     _show(status)
-    return 2 if status["Waiting"] or status["Skipped"] else 0
+    return 2 if status.waiting or status.skipped else 0
 
 
 def _rotate(parsed: Parsed) -> int:
     client, skip = connect(parsed), ",".join(parsed["skip"])
     with error_prefix("Error rotating the agents' CA"):
-        status = client.get(PATH)
-        if status["Phase"] == "stable":
-            query = {"replaces": status["Roots"][0], "skip": skip}
+        status = decode_report(client.get(PATH), RotationStatus)
+        if status.phase == "stable":
+            query = {"replaces": status.roots[0], "skip": skip}
             if not json.loads(client.put(f"{PATH}/rotate", query=query)):
                 raise CommandError("the root has just changed; see `proconsul tls ca status`")
             out("The rotation has started. It continues if this command is interrupted.")
@@ -66,32 +68,32 @@ def _rotate(parsed: Parsed) -> int:
             out("Resuming the rotation that is in progress.")
     if parsed["detach"]:
         return 0
-    old = status["Roots"][:-1] if status["Phase"] != "stable" else status["Roots"]
+    old = status.roots[:-1] if status.phase != "stable" else status.roots
     status = _follow(client, time.monotonic() + parsed["timeout"])
-    if status["Roots"][0] in old:
+    if status.roots[0] in old:
         raise CommandError("The rotation was lost by a promotion or a restore. Run it again.")
     out("The rotation is complete. The old root and its intermediates are no longer trusted.")
     _show(status)
     return 0
 
 
-def _follow(client: Client, deadline: float) -> Any:
+def _follow(client: Client, deadline: float) -> RotationStatus:
     """Prints the progress until the rotation ends, also through elections. Returns the last status."""
     phase, reported, quiet_until = "", "", 0.0
     while True:
         try:
-            status = client.get(PATH)
+            status = decode_report(client.get(PATH), RotationStatus)
         except ApiError as error:
             if error.status == 403:
                 raise
             report = f"Waiting for an answer: {error}"
         else:
-            if status["Phase"] == "stable":
+            if status.phase == "stable":
                 return status
-            if status["Phase"] != phase:
-                phase, quiet_until = status["Phase"], time.monotonic() + REPORT_AFTER_S
+            if status.phase != phase:
+                phase, quiet_until = status.phase, time.monotonic() + REPORT_AFTER_S
                 out(_PHASES[phase])
-            rows = status["Waiting"]
+            rows = status.waiting
             title = (
                 f"Waiting for {len(rows)}. Start them, or run this command again with -skip NAME:"
             )

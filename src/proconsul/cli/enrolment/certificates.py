@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from itertools import compress
+
+from msgspec.structs import replace
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.cli.reports import findings, printable, table
+from proconsul.cli.reports import decode_report, findings, printable, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring, Rotation
 from proconsul.domain.enrolment.held_certificates import KINDS, TOKEN
 from proconsul.util.goduration import parse_duration_ns
 
@@ -22,16 +25,16 @@ def _list(parsed: Parsed) -> int:
     if unknown := kinds.difference(KINDS):
         raise UsageError(f'Unknown kind "{min(unknown)}": use {", ".join(KINDS)}')
     with error_prefix("Error listing the certificates"):
-        report = connect(parsed).get("/v1/internal/certificates")
-    rows = report["Certificates"] = [
-        row
-        for row in report["Certificates"]
-        if row["Kind"] in kinds and datetime.fromisoformat(row["ValidUntil"]) <= horizon
-    ]
-    out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
-    if any(row["Status"] in {"expired", "ends-soon"} and row["Kind"] != TOKEN for row in rows):
+        document = connect(parsed).get("/v1/internal/certificates")
+        report = decode_report(document, CertificatesReport)
+    selected = [row.kind in kinds and row.valid_until <= horizon for row in report.certificates]
+    rows = list(compress(report.certificates, selected))
+    report = replace(report, certificates=rows)
+    document["Certificates"] = list(compress(document["Certificates"], selected))
+    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
+    if any(row.status in {"expired", "ends-soon"} and row.kind != TOKEN for row in rows):
         return 1
-    return 2 if report["Gaps"] else 0
+    return 2 if report.gaps else 0
 
 
 def _horizon(within: str) -> datetime:
@@ -43,39 +46,32 @@ def _horizon(within: str) -> datetime:
         raise UsageError(f'-within: "{within}" is not a duration such as 720h') from None
 
 
-def _sections(report: dict[str, Any]) -> Iterator[str]:
-    rows = report["Certificates"]
+def _sections(report: CertificatesReport) -> Iterator[str]:
+    rows = report.certificates
     if not rows:
         yield "No certificates were found."
     yield from table(
         ["Valid until", "Status", "Kind", "Name", "Where", "ID", "Signed by"], map(_row, rows)
     )
-    for kind, remedy in {row["Kind"]: row["Remedy"] for row in rows if row["Remedy"]}.items():
+    for kind, remedy in {row.kind: row.remedy for row in rows if row.remedy}.items():
         yield printable(f"what to do ({kind}): {remedy}")
-    if not all(row["Done"] for row in report["Rotation"]):
+    if not all(row.done for row in report.rotation):
         head = ["Datacenter", "Active root", "Same as primary", "Leaves of the present CA"]
-        yield from table(head, map(_rotation, report["Rotation"]))
-    yield from findings(report["Gaps"])
+        yield from table(head, map(_rotation, report.rotation))
+    yield from findings(report.gaps)
 
 
-def _row(row: dict[str, Any]) -> list[str]:
-    where = ", ".join(row["Holders"] if row["HolderCount"] == 1 else row["Datacenters"])
-    if row["HolderCount"] > 1:
-        where = f"{row['HolderCount']} agents in {where}"
-    return [
-        row["ValidUntil"],
-        row["Status"],
-        row["Kind"],
-        row["Name"],
-        where,
-        row["ID"],
-        row["SignedBy"],
-    ]
+def _row(row: Expiring) -> list[str]:
+    where = ", ".join(row.holders if row.holder_count == 1 else row.datacenters)
+    if row.holder_count > 1:
+        where = f"{row.holder_count} agents in {where}"
+    valid_until = row.valid_until.isoformat().replace("+00:00", "Z")
+    return [valid_until, row.status, row.kind, row.name, where, row.id, row.signed_by]
 
 
-def _rotation(row: dict[str, Any]) -> list[str]:
-    follows = {True: "yes", False: "no", None: "unknown"}[row["FollowsPrimary"]]
-    return [row["Datacenter"], row["ActiveRoot"], follows, f"{row['Renewed']} of {row['Leaves']}"]
+def _rotation(row: Rotation) -> list[str]:
+    follows = {True: "yes", False: "no", None: "unknown"}[row.follows_primary]
+    return [row.datacenter, row.active_root, follows, f"{row.renewed} of {row.leaves}"]
 
 
 COMMAND: Command = Command(

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.cli.reports import only_argument, table
+from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.config.goflags import (
     Parsed,
     bool_flag,
@@ -16,6 +15,7 @@ from proconsul.config.goflags import (
     strings_flag,
     uint_flag,
 )
+from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
 
 _PATH = "/v1/operator/federation/invitation"
 
@@ -28,14 +28,15 @@ def _invite(parsed: Parsed) -> int:
         **{key: parsed.given.get(key.lower()) for key in ("Uses", "Servers", "TTL")},
     }
     with error_prefix("Error creating the invitation"):
-        created = json.loads(connect(parsed).put_json(_PATH, body))
-    out(created["Line"])
-    machines = "1 machine" if created["Uses"] == 1 else f"{created['Uses']} machines"
+        document = json.loads(connect(parsed).put_json(_PATH, body))
+        created = decode_report(document, CreatedInvitation)
+    out(created.line)
+    machines = "1 machine" if created.uses == 1 else f"{created.uses} machines"
     err(
-        f"==> Invitation {created['ID']} admits {machines} to {datacenter} as"
-        f" {' or '.join(created['Roles'])}, until {created['Expires']}. Keep it secret."
+        f"==> Invitation {created.id} admits {machines} to {datacenter} as"
+        f" {' or '.join(created.roles)}, until {created.expires}. Keep it secret."
     )
-    for warning in created["Warnings"]:
+    for warning in created.warnings:
         err(f"==> Warning: {warning}")
     return 0
 
@@ -48,15 +49,16 @@ def _list(parsed: Parsed) -> int:
     if parsed["json"]:
         out(json.dumps(rows, indent=4))
     else:
+        cells = map(_row, decode_report(rows, list[InvitationSummary]))
         head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Nodes"]
-        out("".join(table(head, map(_row, rows))) or "There are no invitations.")
+        out("".join(table(head, cells)) or "There are no invitations.")
     return 0
 
 
-def _row(row: dict[str, Any]) -> list[str]:
-    roles, nodes = ",".join(row["Roles"]), ",".join(row["Nodes"])
-    used = f"{len(row['Nodes'])} of {row['Uses']}"
-    return [row["ID"], row["Datacenter"], roles, row["Status"], used, row["Expires"], nodes]
+def _row(row: InvitationSummary) -> list[str]:
+    roles, nodes = ",".join(row.roles), ",".join(row.nodes)
+    used = f"{len(row.nodes)} of {row.uses}"
+    return [row.id, row.datacenter, roles, row.status, used, row.expires, nodes]
 
 
 def _revoke(parsed: Parsed) -> int:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 from proconsul.cli.client import ApiError
 from proconsul.cli.command import connect
 from proconsul.cli.errors import CommandError
-from proconsul.cli.reports import printable
+from proconsul.cli.reports import decode_report, printable
 from proconsul.config.goflags import Parsed
+
+if TYPE_CHECKING:
+    from proconsul.diagnostics.inventory.impact import Impact
 
 NAMES_MAX = 10
 FAULTS_MAX = 4
@@ -20,8 +23,13 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
     """Asks the agent what depends on the links (`from/to`). Returns indented lines, also for an error."""
     if not links:
         return []
+    from proconsul.diagnostics.inventory.impact import (
+        Impact,  # a healthy federation needs none of it
+    )
+
     try:
-        report = connect(parsed).get("/v1/internal/federation/impact", {"links": ",".join(links)})
+        document = connect(parsed).get("/v1/internal/federation/impact", {"links": ",".join(links)})
+        report = decode_report(document, Impact)
     except CommandError as error:
         body = error.body if isinstance(error, ApiError) else ""
         reason = body.removeprefix("Bad request: ") or str(error)
@@ -29,24 +37,24 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
     return [f"  {printable(line)}" for line in _lines(report)]
 
 
-def _lines(report: dict[str, Any]) -> Iterator[str]:
+def _lines(report: Impact) -> Iterator[str]:
     groups: dict[str, list[str]] = {}
-    for row in report["Services"]:
-        others = "also" if row["RemainsIn"] else "not"
-        label = f"affected services of {row['Datacenter']}, {others} available elsewhere"
-        groups.setdefault(label, []).append(row["Name"])
-    for row in report["Calls"]:
+    for row in report.services:
+        others = "also" if row.remains_in else "not"
+        label = f"affected services of {row.datacenter}, {others} available elsewhere"
+        groups.setdefault(label, []).append(row.name)
+    for call in report.calls:
         failover = (
-            f"with failover to {row['FailsOverTo']}" if row["FailsOverTo"] else "without failover"
+            f"with failover to {call.fails_over_to}" if call.fails_over_to else "without failover"
         )
         label = (
-            f"affected calls from {row['Datacenter']} to {row['DestinationDatacenter']}, {failover}"
+            f"affected calls from {call.datacenter} to {call.destination_datacenter}, {failover}"
         )
-        groups.setdefault(label, []).append(f"{row['Source']} -> {row['Destination']}")
+        groups.setdefault(label, []).append(f"{call.source} -> {call.destination}")
     for label, names in groups.items():
         more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
         yield f"{label}: {', '.join(names[:NAMES_MAX])}{more}"
     if not groups:
         yield "affected services: none are known"
-    if any(gap["Cause"] == "denied" for gap in report["Gaps"]):
+    if any(gap.cause == "denied" for gap in report.gaps):
         yield "there may be more, which the token may not read"

@@ -3,111 +3,121 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
-from proconsul.cli.reports import failing_part, printable, table, two_ends
+from proconsul.cli.reports import decode_report, failing_part, printable, table, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.diagnostics.explanation.report import Report
+from proconsul.federation.status.overview.matrix import MatrixReport
+from proconsul.federation.status.overview.matrix_rows import (
+    Datacenter,
+    Link,
+    MatrixReplication,
+    MatrixRow,
+)
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
 _FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)
-_Row = dict[str, Any]
 
 
 def _matrix(parsed: Parsed) -> int:
     if parsed.args:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
     with error_prefix("Error querying the matrix"):
-        report = connect(parsed).get("/v1/internal/federation/matrix")
+        document = connect(parsed).get("/v1/internal/federation/matrix")
+        report = decode_report(document, MatrixReport)
     out(
-        json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_paragraphs(parsed, report))
+        json.dumps(document, indent=4)
+        if parsed["json"]
+        else "\n\n".join(_paragraphs(parsed, report))
     )
-    return _EXIT_STATUS[report["State"]]
+    return _EXIT_STATUS[report.state]
 
 
 def _test(parsed: Parsed) -> int:
     source, destination = two_ends(parsed, _FLAGS, "ends")
     query = {"from": source, "to": destination}
     with error_prefix("Error testing the path"):
-        report = connect(parsed).get("/v1/internal/federation/test", query)
+        document = connect(parsed).get("/v1/internal/federation/test", query)
+        report = decode_report(document, Report)
     lines = [f"From {source} to {destination}", *mesh_why.render_paths(report)]
-    if report["Problem"] and report["Problem"]["Cause"] == "unknown-datacenter":
+    if report.problem and report.problem.cause == "unknown-datacenter":
         lines.append("  A plain name is a datacenter. Other ends are service:NAME and server:NODE.")
-    out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(lines))
-    return _EXIT_STATUS[report["Verdict"]]
+    out(json.dumps(document, indent=4) if parsed["json"] else "\n".join(lines))
+    return _EXIT_STATUS[report.verdict]
 
 
-def _paragraphs(parsed: Parsed, report: _Row) -> Iterator[str]:
-    datacenters = report["Datacenters"]
+def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
+    datacenters = report.datacenters
     yield from table(
         ["Datacenter", "State", "Leader", "Servers", "Gateways", "View"],
-        [_summary(row, report["PrimaryDatacenter"]) for row in datacenters],
+        [_summary(row, report.primary_datacenter) for row in datacenters],
     )
-    names = [row["Name"] for row in datacenters]
-    if cells := {(link["From"], link["To"]): _cell(link) for link in report["Links"]}:
+    names = [row.name for row in datacenters]
+    if cells := {(link.source, link.to): _cell(link) for link in report.links}:
         grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
         yield from table(["From \\ To", *names], grid)
     replicas = [
-        [row["Name"], kind["Kind"], _state(kind), _lag(kind), kind["LastSuccess"] or "never"]
+        [row.name, kind.kind, _state(kind), _lag(kind), kind.last_success or "never"]
         for row in datacenters
-        for kind in row["Replication"]
+        for kind in row.replication
     ]
     yield from table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
     yield from _causes(parsed, report)
-    if report["Omitted"]:
-        yield f"{report['Omitted']} more datacenters are not shown."
+    if report.omitted:
+        yield f"{report.omitted} more datacenters are not shown."
 
 
-def _summary(row: _Row, primary: str) -> list[str]:
-    is_old = row["View"] in {"unreachable", "pending"} and row.get("LastSeenSeconds") is not None
+def _summary(row: Datacenter, primary: str) -> list[str]:
+    is_old = row.view in {"unreachable", "pending"} and row.last_seen_seconds is not None
     return [
-        row["Name"] + (" (primary)" if row["Name"] == primary else ""),
+        row.name + (" (primary)" if row.name == primary else ""),
         _state(row),
-        row["Leader"] or "-",
-        _count(row["Servers"]),
-        _count(row["Gateways"]),
-        row["View"] + (f", last seen {row['LastSeenSeconds']} s ago" if is_old else ""),
+        row.leader or "-",
+        _count(row.servers),
+        _count(row.gateways),
+        row.view + (f", last seen {row.last_seen_seconds} s ago" if is_old else ""),
     ]
 
 
-def _state(row: _Row) -> str:
-    return str(row["State"].upper() if row["State"] in {"fails", "degraded"} else row["State"])
+def _state(row: MatrixRow) -> str:
+    return str(row.state.upper() if row.state in {"fails", "degraded"} else row.state)
 
 
-def _count(members: list[_Row]) -> str:
-    states = [member["State"] for member in members]
+def _count(members: Sequence[MatrixRow]) -> str:
+    states = [member.state.value for member in members]
     words = {"works": "up", "fails": "DOWN", "unknown": "unknown"}
     counts = [f"{states.count(state)} {word}" for state, word in words.items() if state in states]
     return ", ".join(counts) or "-"
 
 
-def _cell(link: _Row) -> str:
-    if link["State"] == "fails":
-        return f"FAILS ({failing_part(link['Problem'])})"
-    if link["State"] == "unknown":
+def _cell(link: Link) -> str:
+    if link.problem and link.state == "fails":
+        return f"FAILS ({failing_part(link.problem)})"
+    if link.state == "unknown":
         return "unknown"
-    return f"{link['RoundTripMS']:.1f} ms" + (" DEGRADED" if link["Problem"] else "")
+    return f"{link.round_trip_ms:.1f} ms" + (" DEGRADED" if link.problem else "")
 
 
-def _lag(kind: _Row) -> str:
-    if kind["LagRows"] is None:
+def _lag(kind: MatrixReplication) -> str:
+    if kind.lag_rows is None:
         return "-"
-    return f"{kind['LagRows']} rows, {kind['LagIndexes']} indexes"
+    return f"{kind.lag_rows} rows, {kind.lag_indexes} indexes"
 
 
-def _causes(parsed: Parsed, report: _Row) -> Iterator[str]:
+def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
     """Yields each cause once, with everything that it affects."""
-    for position, cause in enumerate(report.get("Causes", ())):
-        problem = cause["Problem"]
-        lines = [f"{cause['Title']}:", f"  {problem['Cause']}: {problem['Reason']}"]
-        if cause["Symptoms"]:
-            lines.append(f"  noticed at: {', '.join(cause['Symptoms'])}".replace("→", "to"))
-        lines.append(f"  what to do: {problem['Remedy'] or 'Ask again.'}")
-        lines += affected(parsed, cause["Links"]) if position < FAULTS_MAX else ()
+    for position, cause in enumerate(report.causes):
+        problem = cause.problem
+        lines = [f"{cause.title}:", f"  {problem.cause}: {problem.reason}"]
+        if cause.symptoms:
+            lines.append(f"  noticed at: {', '.join(cause.symptoms)}".replace("→", "to"))
+        lines.append(f"  what to do: {problem.remedy or 'Ask again.'}")
+        lines += affected(parsed, cause.links) if position < FAULTS_MAX else ()
         yield "\n".join(map(printable, lines))
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
-from proconsul.cli.reports import only_argument, printable
+from proconsul.cli.reports import decode_report, only_argument, printable
 from proconsul.config.goflags import Flag, Parsed, bool_flag
+from proconsul.domain.federation.promotion import ConflictSummary, PrimaryStatus, PromotionPlan
 
 if TYPE_CHECKING:
     from proconsul.cli.client import Client
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
 _PATH = "/v1/operator/federation"
 FOLLOW_S = 90.0
 POLL_S = 0.2
-_SECTIONS = {"MayBeMissing": "May be missing", "Warnings": "Warnings", "Refusals": "Refused"}
 
 
 def _promote(parsed: Parsed) -> int:
@@ -26,22 +26,25 @@ def _promote(parsed: Parsed) -> int:
     path, query = f"{_PATH}/promote/{target}", {"force": str(force).lower()}
     hint = "" if force else " (if the primary is lost, use -force)"
     with error_prefix(f"Error planning the promotion of {target}{hint}"):
-        plan = client.get(path, query)
-    if not plan["Epoch"] and not plan["Refusals"]:
+        plan = decode_report(client.get(path, query), PromotionPlan)
+    if not plan.epoch and not plan.refusals:
         out(f"{target} is the primary already.")
         return 0
-    out(f"{'Forced' if force else 'Planned'} promotion: {plan['Primary']} -> {plan['Target']}")
-    for key, title in _SECTIONS.items():
-        if plan[key]:
-            out("\n  - ".join([f"{title}:", *plan[key]]))
-    if plan["Refusals"] or parsed["dry-run"]:
+    out(f"{'Forced' if force else 'Planned'} promotion: {plan.primary} -> {plan.target}")
+    titles = "May be missing", "Warnings", "Refused"
+    for title, lines in zip(
+        titles, (plan.may_be_missing, plan.warnings, plan.refusals), strict=True
+    ):
+        if lines:
+            out("\n  - ".join([f"{title}:", *lines]))
+    if plan.refusals or parsed["dry-run"]:
         out("Nothing was changed.")
-        return 1 if plan["Refusals"] else 0
+        return 1 if plan.refusals else 0
     with error_prefix(f"Error promoting {target} (it is safe to repeat the command)"):
-        plan = json.loads(client.put(path, query=query))
+        plan = decode_report(json.loads(client.put(path, query=query)), PromotionPlan)
     if not force:
-        _wait(client, plan["Primary"], plan)
-    out(f"{plan['Target']} is the primary (epoch {_wait(client, plan['Target'], plan)}).")
+        _wait(client, plan.primary, plan)
+    out(f"{plan.target} is the primary (epoch {_wait(client, plan.target, plan)}).")
     if force:
         out(
             "Other datacenters save what it lacks. Run `proconsul federation conflicts` in each of them."
@@ -49,24 +52,26 @@ def _promote(parsed: Parsed) -> int:
     return 0
 
 
-def _wait(client: Client, datacenter: str, plan: dict[str, Any]) -> int:
+def _wait(client: Client, datacenter: str, plan: PromotionPlan) -> int:
     """Returns the epoch once `datacenter` has the target as its primary. It outlasts elections."""
     deadline, reason = time.monotonic() + FOLLOW_S, "it is still in the previous epoch"
     while time.monotonic() < deadline:
         try:
             with error_prefix("the last request failed"):
-                status = client.get(f"{_PATH}/primary", {"dc": datacenter})
+                status = decode_report(
+                    client.get(f"{_PATH}/primary", {"dc": datacenter}), PrimaryStatus
+                )
         except CommandError as error:
             reason = str(error)
         else:
-            if status["Epoch"] >= plan["Epoch"]:
-                if status["Primary"] != plan["Target"]:
+            if status.epoch >= plan.epoch:
+                if status.primary != plan.target:
                     raise CommandError(
-                        f"A competing promotion won: {status['Primary']} is the primary."
+                        f"A competing promotion won: {status.primary} is the primary."
                     )
-                return int(status["Epoch"])
-            if failure := (status["Handover"] or {}).get("Error"):
-                raise CommandError(f"{status['Primary']} remains the primary, because {failure}")
+                return status.epoch
+            if status.handover and (failure := status.handover.error):
+                raise CommandError(f"{status.primary} remains the primary, because {failure}")
         time.sleep(POLL_S)
     raise CommandError(
         f"{datacenter} did not confirm the promotion: {reason}\n"
@@ -83,7 +88,8 @@ def _conflicts(parsed: Parsed) -> int:
     if parsed["json"]:
         out(json.dumps(rows, indent=4))
     elif rows:
-        out(columnize([["Epoch", "Kind", "Difference", "Name"], *map(_line, rows)]))
+        lines = map(_line, decode_report(rows, list[ConflictSummary]))
+        out(columnize([["Epoch", "Kind", "Difference", "Name"], *lines]))
     else:
         out("This datacenter has saved no conflicts.")
     if parsed["discard"] and rows:
@@ -92,9 +98,9 @@ def _conflicts(parsed: Parsed) -> int:
     return 0
 
 
-def _line(row: dict[str, Any]) -> list[str]:
-    difference = row["Difference"] + (" (superseded)" if row["Superseded"] else "")
-    return [str(row["Epoch"]), row["Kind"], difference, printable(row["Name"])]
+def _line(row: ConflictSummary) -> list[str]:
+    difference = row.difference + (" (superseded)" if row.superseded else "")
+    return [str(row.epoch), row.kind, difference, printable(row.name)]
 
 
 PROMOTE = Command(

@@ -5,12 +5,21 @@ from __future__ import annotations
 import json
 import textwrap
 from collections.abc import Iterator
-from typing import Any
+
+from msgspec.structs import astuple
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.cli.reports import LINE_CHARS, findings, only_argument, printable, table
+from proconsul.cli.reports import (
+    LINE_CHARS,
+    decode_report,
+    findings,
+    only_argument,
+    printable,
+    table,
+)
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.diagnostics.inventory.references import RemovalReport
 
 
 def _remove(parsed: Parsed) -> int:
@@ -20,47 +29,47 @@ def _remove(parsed: Parsed) -> int:
     client, path = connect(parsed), f"/v1/operator/federation/remove/{target}"
     if parsed["undo"]:
         with error_prefix(f"Error admitting {target}"):
-            report = json.loads(client.delete(path))
+            document = json.loads(client.delete(path))
+        report = decode_report(document, RemovalReport)
         sections = [f"{target} may join the federation again.", *_unconfirmed(report)]
     else:
         with error_prefix(f"Error removing {target}"):
-            report = client.get(path) if parsed["dry-run"] else json.loads(client.put(path))
+            document = client.get(path) if parsed["dry-run"] else json.loads(client.put(path))
+        report = decode_report(document, RemovalReport)
         sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
-    out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(sections))
+    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
     return 0
 
 
-def _sections(target: str, report: dict[str, Any], *, is_done: bool) -> Iterator[str]:
+def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[str]:
     yield (
         f"{'Removed' if is_done else 'This would remove'} {target} from the federation.\n"
-        f"  Servers:             {printable(', '.join(report['Servers'])) or 'none'}\n"
-        f"  Gateways:            {report['Gateways']}\n"
-        f"  Tokens of machines:  {len(report['Tokens'])}\n"
-        f"  Open invitations:    {report['Invitations']}\n"
+        f"  Servers:             {printable(', '.join(report.servers)) or 'none'}\n"
+        f"  Gateways:            {report.gateways}\n"
+        f"  Tokens of machines:  {len(report.tokens)}\n"
+        f"  Open invitations:    {report.invitations}\n"
         "To shut out its services, sidecars and terminating gateways close all inbound connections once."
     )
     yield from _unconfirmed(report)
-    head = ["Kind", "Name", "Field", "Datacenter"]
-    for rows in table(
-        head, ([row[key] or "(all)" for key in head] for row in report["References"])
-    ):
+    cells = ([cell or "(all)" for cell in astuple(row)] for row in report.references)
+    for rows in table(["Kind", "Name", "Field", "Datacenter"], cells):
         yield f"These still refer to {target}. Change or delete them:\n{rows}"
-    if report["Gaps"]:
-        yield "\n".join(["The search for references is incomplete:", *findings(report["Gaps"])])
-    elif not report["References"]:
+    if report.gaps:
+        yield "\n".join(["The search for references is incomplete:", *findings(report.gaps)])
+    elif not report.references:
         yield f"No reference to {target} was found."
     lines = [f"Erase the machines of {target}. If you cannot trust that, they keep:"]
-    for number, exposure in enumerate(report["Exposures"], 1):
-        text = f"{number}. {exposure['Description']}"
+    for number, exposure in enumerate(report.exposures, 1):
+        text = f"{number}. {exposure.description}"
         lines.append(textwrap.fill(text, LINE_CHARS, subsequent_indent="   "))
-        lines += (f"     $ {command}" for command in exposure["Commands"])
+        lines += (f"     $ {command}" for command in exposure.commands)
     yield "\n".join(lines)
     if not is_done:
         yield "Nothing was changed."
 
 
-def _unconfirmed(report: dict[str, Any]) -> Iterator[str]:
-    if names := printable(", ".join(report["Unconfirmed"])):
+def _unconfirmed(report: RemovalReport) -> Iterator[str]:
+    if names := printable(", ".join(report.unconfirmed)):
         yield (
             f"NOT CONFIRMED by {names}.\n"
             "They follow when they can be reached. Repeat this command to check that."

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.reports import failing_part
+from proconsul.cli.reports import decode_report, failing_part
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.domain.federation.promotion import PrimaryStatus
+from proconsul.federation.status.reports import Probe
+from proconsul.federation.status.status_report import (
+    DatacenterRow,
+    FederationStatus,
+    GatewayRow,
+    ReplicationRow,
+)
 
 _DASH = "-"
 
@@ -18,202 +25,188 @@ _DASH = "-"
 def _show(parsed: Parsed) -> int:
     """Returns 0 if every datacenter is reachable and replication works, and 1 otherwise."""
     with error_prefix("Error querying federation status"):
-        report = connect(parsed).get("/v1/internal/federation-status")
-    out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(render(report)))
+        document = connect(parsed).get("/v1/internal/federation-status")
+        report = decode_report(document, FederationStatus)
+    out(json.dumps(document, indent=4) if parsed["json"] else "\n".join(render(report)))
     if not parsed["json"]:
         _show_impact(parsed, report)
-    return 0 if report["Healthy"] else 1
+    return 0 if report.healthy else 1
 
 
-def _show_impact(parsed: Parsed, report: dict[str, Any]) -> None:
+def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
     """Comes after the diagnosis, which must not wait for the catalogs."""
-    here, links = report["Datacenter"], dict[str, list[str]]()
-    for row in report["Datacenters"]:
-        inbound = {
-            problem.get("Fault") for problem in row.get("Problems", ()) if problem.get("Inbound")
-        }
-        for fault in row.get("CutBy", ()):
-            ends = (row["Datacenter"], here) if fault in inbound else (here, row["Datacenter"])
+    here, links = report.datacenter, dict[str, list[str]]()
+    for row in report.datacenters:
+        inbound = {problem.fault for problem in row.problems if problem.inbound}
+        for fault in row.cut_by:
+            ends = (row.datacenter, here) if fault in inbound else (here, row.datacenter)
             links.setdefault(fault, []).append("/".join(ends))
     for fault, cut in list(links.items())[:FAULTS_MAX]:
         part, routes = fault.strip("/").replace("/", " of "), ", ".join(cut).replace("/", " to ")
         out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, cut)]))
 
 
-def render(report: dict[str, Any]) -> Iterator[str]:
+def render(report: FederationStatus) -> Iterator[str]:
     """Yields the lines of the report in its readable form."""
-    role = "primary" if report["Datacenter"] == report["PrimaryDatacenter"] else "secondary"
-    leader = "leader" if report["Leader"] else "follower"
-    yield f"Seen from {report['Node']} in {report['Datacenter']} ({role}, {leader})"
-    yield f"Route: {report['Route']}"
-    if promotion := report.get("Promotion"):
+    role = "primary" if report.datacenter == report.primary_datacenter else "secondary"
+    leader = "leader" if report.leader else "follower"
+    yield f"Seen from {report.node} in {report.datacenter} ({role}, {leader})"
+    yield f"Route: {report.route}"
+    if promotion := report.promotion:
         yield from _promotion(promotion)
-    is_cut = any(
-        row["Primary"] and row.get("Cause", "acl") != "acl" for row in report["Datacenters"]
-    )
-    yield from _replication(report["Replication"], is_cut=is_cut)
-    for certificate in report.get("Certificates", ()):
-        if certificate["EndsSoon"]:
-            yield f"Certificate of {certificate['Use']} ends at {certificate['ValidUntil']}"
-            yield f"  {certificate['Subject']}: {certificate['Remedy']}"
+    is_cut = any(row.primary and row.cause not in {"", "acl"} for row in report.datacenters)
+    yield from _replication(report.replication, is_cut=is_cut)
+    for certificate in report.certificates:
+        if certificate.ends_soon:
+            yield f"Certificate of {certificate.use} ends at {certificate.valid_until}"
+            yield f"  {certificate.subject}: {certificate.remedy}"
     yield ""
     yield columnize(
         [
             ["Datacenter", "Reachable", "RTT", "Leader", "Servers", "Gateways", "Failing hop"],
-            *(_summary(row) for row in report["Datacenters"]),
+            *(_summary(row) for row in report.datacenters),
         ]
     )
-    explained_under = _places_of_faults(report["Datacenters"])
-    for row in report["Datacenters"]:
+    explained_under = _places_of_faults(report.datacenters)
+    for row in report.datacenters:
         elsewhere = {
-            fault: name for fault, name in explained_under.items() if name != row["Datacenter"]
+            fault: name for fault, name in explained_under.items() if name != row.datacenter
         }
         yield from _details(row, elsewhere)
 
 
-def _places_of_faults(rows: list[dict[str, Any]]) -> dict[str, str]:
+def _places_of_faults(rows: Sequence[DatacenterRow]) -> dict[str, str]:
     """Returns the datacenter under which each fault is explained: one whose calls it stops, ours first."""
-    rows = sorted(rows, key=lambda row: not row["Local"])
-    failures = [(failure, row) for row in rows for failure in (row, *row.get("Problems", ()))]
-    failures += ((gateway, row) for row in rows for gateway in row["Gateways"])
-    return {
-        failure["Fault"]: row["Datacenter"]
-        for failure, row in reversed(failures)
-        if "Fault" in failure
-    }
+    rows = sorted(rows, key=lambda row: not row.local)
+    failures = [(failure, row) for row in rows for failure in (row, *row.problems)]
+    failures += ((gateway, row) for row in rows for gateway in row.gateways)
+    return {failure.fault: row.datacenter for failure, row in reversed(failures) if failure.fault}
 
 
-def _promotion(status: dict[str, Any]) -> Iterator[str]:
-    if status["Epoch"]:
-        yield f"Primary: {status['Primary']} (epoch {status['Epoch']})"
-    if (configured := status["Configured"]) != status["Primary"]:
+def _promotion(status: PrimaryStatus) -> Iterator[str]:
+    if status.epoch:
+        yield f"Primary: {status.primary} (epoch {status.epoch})"
+    if (configured := status.configured) != status.primary:
         yield f'  a promotion overrides primary_datacenter = "{configured}"'
-    if handover := status["Handover"]:
-        state = f"was given up: {handover['Error']}" if handover["Error"] else "is in progress"
-        yield f"The promotion of {handover['Target']} {state}"
-    if status["Conflicts"]:
-        yield f"Conflicts: {status['Conflicts']} rows differed from the new primary's, and were saved"
+    if handover := status.handover:
+        state = f"was given up: {handover.error}" if handover.error else "is in progress"
+        yield f"The promotion of {handover.target} {state}"
+    if status.conflicts:
+        yield f"Conflicts: {status.conflicts} rows differed from the new primary's, and were saved"
         yield "  what to do: review them with `proconsul federation conflicts`"
 
 
-def _replication(status: dict[str, Any] | None, *, is_cut: bool) -> Iterator[str]:
+def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str]:
     """If the primary is cut off, its row has the one remedy that helps."""
     if status is None:
         return
-    problems = status.get("Problems")
-    if status["Running"]:
+    problems = status.problems
+    if status.running:
         yield (
-            f"Replication: index {status['RemoteIndex']}, lag {status['LagIndexes']} indexes,"
-            f" {status['LagStates']} states,"
-            f" last success {status['LastSuccess'] or 'never'},"
-            f" failures in a row {status['FailuresInARow']}"
+            f"Replication: index {status.remote_index}, lag {status.lag_indexes} indexes,"
+            f" {status.lag_states} states,"
+            f" last success {status.last_success or 'never'},"
+            f" failures in a row {status.failures_in_a_row}"
         )
     elif problems is None:
         yield "Replication: runs on the leader of this datacenter, which does not report on it"
     else:
         yield f"Replication: runs on the leader of this datacenter{'' if problems else ', and works'}"
     for problem in problems or ():
-        yield f"  NOT IN SYNC with the primary: {', '.join(problem['Kinds'])}"
-        yield f"    {problem['Reason']}"
+        yield f"  NOT IN SYNC with the primary: {', '.join(problem.kinds)}"
+        yield f"    {problem.reason}"
         if not is_cut:
-            yield f"    what to do: {problem['Remedy']}"
-    if problems is None and status["Running"] and status["LastError"]:  # from an older server
-        yield f"  last error: {status['LastError']}"
-        if status["Remedy"]:
-            yield f"  remedy: {status['Remedy']}"
+            yield f"    what to do: {problem.remedy}"
+    if problems is None and status.running and status.last_error:  # from an older server
+        yield f"  last error: {status.last_error}"
+        if status.remedy:
+            yield f"  remedy: {status.remedy}"
 
 
-def _summary(row: dict[str, Any]) -> list[str]:
-    alive, failed = row["AliveServers"], row["FailedServers"]
+def _summary(row: DatacenterRow) -> list[str]:
+    alive, failed = row.alive_servers, row.failed_servers
     return [
-        row["Datacenter"] + (" (own)" if row["Local"] else " (primary)" if row["Primary"] else ""),
-        "NO" if not row["Reachable"] else "PARTLY" if row.get("Problems") else "yes",
-        _milliseconds(row["RoundTripMS"]),
-        row["Leader"] or _DASH,
+        row.datacenter + (" (own)" if row.local else " (primary)" if row.primary else ""),
+        "NO" if not row.reachable else "PARTLY" if row.problems else "yes",
+        _milliseconds(row.round_trip_ms),
+        row.leader or _DASH,
         f"{alive} alive, {failed} failed" if failed else f"{alive} alive",
-        _gateways(row["Gateways"]),
-        row.get("Hop") or ", ".join(map(failing_part, row.get("Problems", ()))) or _DASH,
+        _gateways(row.gateways),
+        row.hop or ", ".join(map(failing_part, row.problems)) or _DASH,
     ]
 
 
-def _gateways(gateways: list[dict[str, Any]]) -> str:
+def _gateways(gateways: Sequence[GatewayRow]) -> str:
     """Counts the first hop only. The primary's gateways are that hop only if we have none."""
     if not gateways:
         return "none"
-    gateways = [gateway for gateway in gateways if gateway["Source"] == gateways[0]["Source"]]
-    if not any(map(_is_used, gateways)):
+    gateways = [gateway for gateway in gateways if gateway.source == gateways[0].source]
+    if not any(gateway.used for gateway in gateways):
         return f"0 of {len(gateways)} used"
-    return f"{sum(gateway['Reachable'] for gateway in gateways)} of {len(gateways)} work"
+    return f"{sum(gateway.reachable for gateway in gateways)} of {len(gateways)} work"
 
 
-def _details(row: dict[str, Any], elsewhere: dict[str, str]) -> Iterator[str]:
+def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
     """`elsewhere` has the faults that are explained under another datacenter, with its name."""
-    failures = [row, *row.get("Problems", ()), *row.get("Warnings", ())]
+    failures = [row, *row.problems, *row.warnings]
     lines: list[str] = []
     for failure in failures:
-        if other := elsewhere.get(failure.get("Fault")):
-            lines.append(f"  {failing_part(failure)} fails ({failure['Cause']}): see {other}")
+        if other := elsewhere.get(failure.fault):
+            lines.append(f"  {failing_part(failure)} fails ({failure.cause}): see {other}")
         else:
             lines += _failure(failure, "  ")
     # A fault that cuts the whole datacenter off is not repeated for each server and gateway.
-    explained = {*elsewhere, *(fault for fault in row.get("CutBy", ()) if not row["Local"])}
+    explained = {*elsewhere, *(fault for fault in row.cut_by if not row.local)}
     table = [
         [
-            f"  gateway {gateway['Address']}",
-            gateway["Source"],
+            f"  gateway {gateway.address}",
+            gateway.source,
             _gateway_state(gateway),
-            f"last dial {gateway['LastDial']}",
-            _milliseconds(gateway["RoundTripMS"]),
+            f"last dial {gateway.last_dial}",
+            _milliseconds(gateway.round_trip_ms),
         ]
-        for gateway in row["Gateways"]
+        for gateway in row.gateways
     ]
     lines += [columnize(table)] if table else []
-    shown_reasons = {failure.get("Reason", "") for failure in failures}
-    for server in row["Servers"]:
-        if server["Reachable"] and server["Status"] == "alive":
+    shown_reasons = {failure.reason for failure in failures}
+    for server in row.servers:
+        if server.reachable and server.status == "alive":
             continue
-        state = "answers" if server["Reachable"] else f"{server['Hop']} failed"
-        lines.append(
-            f"  server {server['Node']} at {server['Address']}: {server['Status']}, {state}"
-        )
-        if server.get("Reason") not in shown_reasons and server.get("Fault") not in explained:
+        state = "answers" if server.reachable else f"{server.hop} failed"
+        lines.append(f"  server {server.node} at {server.address}: {server.status}, {state}")
+        if server.reason not in shown_reasons and server.fault not in explained:
             lines += _failure(server, "    ")
-    for gateway in row["Gateways"]:
+    for gateway in row.gateways:
         if (
-            not gateway["Reachable"]
-            and gateway.get("Fault") not in explained
-            and not any(gateway["Reason"] in text for text in shown_reasons)
+            not gateway.reachable
+            and gateway.fault not in explained
+            and not any(gateway.reason in text for text in shown_reasons)
         ):
-            shown_reasons.add(gateway["Reason"])
-            lines.append(f"  gateway {gateway['Address']}:")
+            shown_reasons.add(gateway.reason)
+            lines.append(f"  gateway {gateway.address}:")
             lines += _failure(gateway, "    ")
-    for gateway in row["UnusableGateways"]:
-        lines.append(f"  gateway {gateway['Address']} is not used: {gateway['Reason']}")
+    lines += (f"  gateway {g.address} is not used: {g.reason}" for g in row.unusable_gateways)
     if lines:
         yield ""
-        yield f"{row['Datacenter']}:"
+        yield f"{row.datacenter}:"
         yield from lines
 
 
-def _gateway_state(gateway: dict[str, Any]) -> str:
-    if not gateway["Reachable"]:
-        return f"{gateway['Hop']} failed"
-    return "works" if _is_used(gateway) else "answers, but is not used"
+def _gateway_state(gateway: GatewayRow) -> str:
+    if not gateway.reachable:
+        return f"{gateway.hop} failed"
+    return "works" if gateway.used else "answers, but is not used"
 
 
-def _is_used(gateway: dict[str, Any]) -> bool:
-    return bool(gateway.get("Used", True))  # a server that has not been updated yet does not say it
-
-
-def _failure(row: dict[str, Any], indent: str) -> Iterator[str]:
-    if row.get("Reachable"):
+def _failure(row: Probe, indent: str) -> Iterator[str]:
+    if row.reachable:
         return
-    yield f"{indent}{failing_part(row)} fails ({row['Cause']}): {row['Reason']}"
-    if row.get("NeededName"):
-        yield f"{indent}needed name:   {row['NeededName']}"
-        yield f"{indent}offered names: {', '.join(row['OfferedNames']) or 'none'}"
-    if row["Remedy"]:
-        yield f"{indent}what to do: {row['Remedy']}".replace(". If ", f".\n{indent}  If ")
+    yield f"{indent}{failing_part(row)} fails ({row.cause}): {row.reason}"
+    if row.needed_name:
+        yield f"{indent}needed name:   {row.needed_name}"
+        yield f"{indent}offered names: {', '.join(row.offered_names) or 'none'}"
+    if row.remedy:
+        yield f"{indent}what to do: {row.remedy}".replace(". If ", f".\n{indent}  If ")
 
 
 def _milliseconds(value: float | None) -> str:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from itertools import takewhile
-from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.cli.reports import findings, table
+from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, strings_flag
+from proconsul.diagnostics.inventory.consequences import Quorum
+from proconsul.diagnostics.inventory.situation import Place
+from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
 
 _VERDICTS = {
     "unaffected": (0, "Nothing would change."),
@@ -34,56 +36,50 @@ def _predict(parsed: Parsed) -> int:
     if not (query := {kind: names for kind, names in loss.items() if names}):
         raise UsageError("Name a datacenter, or use -server or -gateway")
     with error_prefix("Error predicting the loss"):
-        report = connect(parsed).get("/v1/internal/federation/what-if", query)
-    out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
-    return _VERDICTS[report["Verdict"]][0]
+        document = connect(parsed).get("/v1/internal/federation/what-if", query)
+        report = decode_report(document, Prediction)
+    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
+    return _VERDICTS[report.verdict][0]
 
 
-def _sections(report: dict[str, Any]) -> Iterator[str]:
+def _sections(report: Prediction) -> Iterator[str]:
     yield from table(
-        ["Datacenter", "Quorum", "Voters left", "Needed"], map(_quorum, report["Quorums"])
+        ["Datacenter", "Quorum", "Voters left", "Needed"], map(_quorum, report.quorums)
     )
     yield from table(
         ["Service", "Datacenter", "Outcome", "Instances left", "Fails over to", "Remains in"],
-        map(_service, report["Services"]),
+        map(_service, report.services),
     )
     yield from table(
         ["Callers", "Datacenter", "Destination", "Outcome", "Now", "Then"],
-        map(_route, report["Routes"]),
+        map(_route, report.routes),
     )
-    yield from findings(report["Consequences"] + report["Gaps"])
-    yield _VERDICTS[report["Verdict"]][1]
+    yield from findings([*report.consequences, *report.gaps])
+    yield _VERDICTS[report.verdict][1]
 
 
-def _quorum(row: dict[str, Any]) -> list[str]:
-    left = f"{row['After']} of {row['Voters']}"
-    return [row["Datacenter"], "lost" if row["Lost"] else "holds", left, str(row["Needed"])]
+def _quorum(row: Quorum) -> list[str]:
+    left = f"{row.after} of {row.voters}"
+    return [row.datacenter, "lost" if row.lost else "holds", left, str(row.needed)]
 
 
-def _service(row: dict[str, Any]) -> list[str]:
-    left, places = f"{row['After']} of {row['Before']}", ", ".join(map(_place, row["FailsOverTo"]))
-    return [
-        row["Name"],
-        row["Datacenter"],
-        row["Outcome"],
-        left,
-        places,
-        ", ".join(row["RemainsIn"]),
-    ]
+def _service(row: ChangedService) -> list[str]:
+    left, places = f"{row.after} of {row.before}", ", ".join(map(_place, row.fails_over_to))
+    return [row.name, row.datacenter, row.outcome, left, places, ", ".join(row.remains_in)]
 
 
-def _route(row: dict[str, Any]) -> list[str]:
-    callers = ", ".join(row["Callers"]) or ("(DNS)" if row["Via"] == "dns" else "(DNS and HTTP)")
-    destination = row["Destination"] + (" (query)" if row["Via"] == "query" else "")
-    now, then = _place(row["Before"]), _place(row["After"])
-    return [callers, row["Datacenter"], destination, row["Outcome"], now, then]
+def _route(row: ChangedRoute) -> list[str]:
+    callers = ", ".join(row.callers) or ("(DNS)" if row.via == "dns" else "(DNS and HTTP)")
+    destination = row.destination + (" (query)" if row.via == "query" else "")
+    now, then = _place(row.before), _place(row.after)
+    return [callers, row.datacenter, destination, row.outcome, now, then]
 
 
-def _place(place: dict[str, Any] | None) -> str:
+def _place(place: Place | None) -> str:
     if place is None:
         return ""
-    name = ".".join(filter(None, (place["Subset"], place["Service"])))
-    return f"{name} in {place['Datacenter']} ({place['Healthy'] or '?'})"
+    name = ".".join(filter(None, (place.subset, place.service)))
+    return f"{name} in {place.datacenter} ({place.healthy or '?'})"
 
 
 COMMAND: Command = Command(

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.cli.reports import printable, two_ends
+from proconsul.cli.reports import decode_report, printable, two_ends
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.diagnostics.explanation.report import Report
 
 _VERDICTS = {
     "works": (0, "Calls work."),
@@ -33,38 +33,40 @@ def _explain(parsed: Parsed) -> int:
     if parsed["upstream-datacenter"]:
         query["upstream-dc"] = parsed["upstream-datacenter"]
     with error_prefix("Error explaining the call"):
-        report = connect(parsed).get("/v1/internal/mesh/why", query)
+        document = connect(parsed).get("/v1/internal/mesh/why", query)
+        report = decode_report(document, Report)
     if parsed["json"] or parsed["format"] == "json":
-        out(json.dumps(report, indent=4))
+        out(json.dumps(document, indent=4))
     else:
         out("\n".join(render(report)))
-    return _VERDICTS[report["Verdict"]][0]
+    return _VERDICTS[report.verdict][0]
 
 
-def render(report: dict[str, Any]) -> Iterator[str]:
+def render(report: Report) -> Iterator[str]:
     """Yields the lines of the report in its readable form."""
-    yield f"From {report['Source']} in {report['Datacenter']} to {report['Destination']}"
+    yield f"From {report.source} in {report.datacenter} to {report.destination}"
     yield from render_paths(report)
 
 
-def render_paths(report: dict[str, Any]) -> Iterator[str]:
+def render_paths(report: Report) -> Iterator[str]:
     """Yields the lines about all paths, and the verdict."""
-    for path in report["Paths"]:
+    for path in report.paths:
         yield ""
-        yield printable(f"{path['Target']}{_ROLES.get(path['Role'], '')}:")
+        yield printable(f"{path.target}{_ROLES.get(path.role, '')}:")
         rows = [["  Hop", "Datacenter", "Verdict", "Reason"]]
-        for hop in path["Hops"]:
-            verdict = hop["Verdict"].upper() if hop["Cause"] else hop["Verdict"]
-            rows.append([f"  {hop['Hop']}", hop["Datacenter"], verdict, hop["Reason"]])
-            rows += [["", "", "", f"  {line}"] for line in hop["Details"]]
-            if hop["Remedy"] and hop != report["Problem"]:
-                rows.append(["", "", "", f"what to do: {hop['Remedy']}"])
+        for hop in path.hops:
+            verdict = hop.verdict.upper() if hop.cause else hop.verdict
+            rows.append([f"  {hop.hop}", hop.datacenter, verdict, hop.reason])
+            rows += [["", "", "", f"  {line}"] for line in hop.details]
+            if hop.remedy and hop != report.problem:
+                rows.append(["", "", "", f"what to do: {hop.remedy}"])
         yield columnize([[*map(printable, row)] for row in rows])
     yield ""
-    yield _VERDICTS[report["Verdict"]][1]
-    if hop := report["Problem"]:
-        yield printable(f"  {hop['Hop']} in {hop['Datacenter']} ({hop['Cause']}): {hop['Reason']}")
-        yield printable(f"  what to do: {hop['Remedy']}")
+    yield _VERDICTS[report.verdict][1]
+    if report.problem:
+        hop = report.problem
+        yield printable(f"  {hop.hop} in {hop.datacenter} ({hop.cause}): {hop.reason}")
+        yield printable(f"  what to do: {hop.remedy}")
 
 
 COMMAND: Command = Command(

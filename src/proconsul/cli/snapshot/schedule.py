@@ -15,36 +15,36 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.reports import decode_report
 from proconsul.cli.snapshot.sources import STORE_FLAGS, locate
 from proconsul.config.goflags import Parsed
 from proconsul.util.goduration import format_duration
 
 
 def _status(parsed: Parsed) -> int:
+    from proconsul.federation.status.overview.server_rows import Overview
+
     if parsed.args:
         raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")
     with error_prefix("Error querying the servers"):
-        overview = connect(parsed).get("/v1/internal/federation/servers")
-    advice = [
-        (item["Cause"], f"{item['Reason'].rstrip('.')}. {item['Remedy']}")
-        for item in overview["Advice"]
-    ]
-    if overview["View"] != "live":
+        overview = decode_report(connect(parsed).get("/v1/internal/federation/servers"), Overview)
+    advice = [(item.cause, f"{item.reason.rstrip('.')}. {item.remedy}") for item in overview.advice]
+    if overview.view != "live":
         raise CommandError("\n".join(text for _, text in advice))
-    if not (report := overview.get("Snapshots")):
+    if not (report := overview.snapshots):
         raise CommandError(
-            f"No server of {overview['Datacenter']} reports scheduled snapshots. Add snapshot_agent to "
+            f"No server of {overview.datacenter} reports scheduled snapshots. Add snapshot_agent to "
             "their configuration, and reload them (docs/how-to/snapshots.md)"
         )
     rows = [
-        ("Location", report["Location"]),
-        ("Interval", format_duration(report["IntervalSeconds"])),
-        ("Retain", str(report["Retain"] or "all")),
-        ("Last good", last["Location"] if (last := report["Last"]) else "none"),
+        ("Location", report.location),
+        ("Interval", format_duration(report.interval_seconds)),
+        ("Retain", str(report.retain or "all")),
+        ("Last good", last.location if (last := report.last) else "none"),
     ]
     if last:
-        age = format_duration(report["AgeSeconds"])
-        rows.append(("Taken", f"{last['Time']} ({age} ago) by {last['Node']}"))
+        age = format_duration(report.age_seconds or 0)
+        rows.append(("Taken", f"{last.time} ({age} ago) by {last.node}"))
     out(columnize(rows))
     problems = [text for cause, text in advice if cause.startswith("snapshots-")]
     for text in problems:

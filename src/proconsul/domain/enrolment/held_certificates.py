@@ -12,7 +12,7 @@ from typing import Annotated
 
 import msgspec
 
-from proconsul.domain.base import GoStruct
+from proconsul.domain.base import GoStruct, ReportRecord
 
 QUERY = "proconsul:certificates"
 PAGE_BYTES_MAX = 800
@@ -83,3 +83,13 @@ def encode_page(certificates: Sequence[HeldCertificate], number: int) -> bytes:
         used += size
     rows = pages[number] if number < len(pages) else []
     return msgspec.msgpack.encode(Page(len(pages), len(certificates), rows))
+
+
+class CertificateRow(ReportRecord, frozen=True):
+    """A certificate that a server uses, in `federation status`. `valid_until` is in RFC 3339."""
+
+    use: str
+    subject: str
+    valid_until: str
+    ends_soon: bool
+    remedy: str

@@ -112,6 +112,13 @@ class InvitationSummary(GoStruct, frozen=True, gc=False):
     status: str
 
 
+class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
+    """The only response of the HTTP API that has the secret line."""
+
+    line: str
+    warnings: tuple[str, ...] = ()
+
+
 class InviteRequest(WriteRequest, frozen=True, gc=False):
     """Creates an invitation to the datacenter `target`. Unset fields get their defaults."""
 

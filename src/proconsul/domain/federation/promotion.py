@@ -93,7 +93,7 @@ class PrimaryStatus(GoStruct, frozen=True):
     """The responding server's `primary_datacenter`."""
 
 
-class Conflict(GoStruct, frozen=True):
+class ConflictSummary(GoStruct, frozen=True):
     """A row in which this datacenter differed from a primary that was promoted by force."""
 
     epoch: int = 0
@@ -103,6 +103,9 @@ class Conflict(GoStruct, frozen=True):
     """`only-here`, `different` or `missing-here`."""
     superseded: bool = False
     """True if the indexes say that the new primary had this version, and has changed or deleted it."""
+
+
+class Conflict(ConflictSummary, frozen=True):
     row: str = ""
     """This datacenter's version as the JSON of the HTTP API, with secrets. Empty if it was missing."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import accumulate
 
 from proconsul.cluster.rate import remote_backoff
@@ -22,10 +22,14 @@ from proconsul.domain.federation.states import (
     FederationState,
     FederationStateRequest,
 )
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.requirements import without_guarded_fields
-from proconsul.federation.states.ports import FederationServer
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
+from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import token_hint
+from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation_state_anti_entropy")
@@ -75,10 +79,12 @@ def _check_size(gateways: list[CheckServiceNode]) -> None:
 
 
 class FederationStateAntiEntropy:
-    """The loop that publishes gateways on every datacenter's leader. `unix_ns` gives `UpdatedAt`."""
+    """The loop that publishes gateways on every datacenter's leader."""
 
-    def __init__(self, server: FederationServer, unix_ns: Callable[[], int]) -> None:
-        self._server, self._unix_ns = server, unix_ns
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self.last_error = ""
+        """The primary's error for the last state that we sent; "" if it accepted that state."""
 
     async def run(self) -> None:
         """Publishes changes until it is cancelled."""
@@ -90,14 +96,14 @@ class FederationStateAntiEntropy:
         while True:
             published = self._published()
             # All datacenters store this copy, whichever release they run.
-            gateways = without_guarded_fields(sort_gateways(self._server.local_gateways()))
+            gateways = without_guarded_fields(sort_gateways(self._local_gateways()))
             settled = published is not None and are_same(gateways, published.mesh_gateways or ())
             if settled:
                 sent = None  # If a restore in the primary takes it back, it is sent without delay.
             is_recent = sent is not None and clock() - sent_at < RESEND_S
             if settled or (is_recent and are_same(gateways, sent or ())):
                 backoff.reset()
-                await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
+                await self._wait_for_change(WAIT_S if settled else RESEND_S)
                 continue
             try:
                 await self._publish(gateways)
@@ -109,57 +115,72 @@ class FederationStateAntiEntropy:
                         error,
                         token_hint(complained),
                     )
-                await self._server.primary_appeared.wait(backoff.fail())
+                await self._context.primary_appeared.wait(backoff.fail())
             else:
                 log.info("federation state anti-entropy synced: %d gateways", len(gateways))
                 sent, sent_at, complained = gateways, clock(), ""
 
     def _published(self) -> FederationState | None:
-        own = self._server.datacenter
-        return next((s for s in self._server.states() if s.datacenter == own), None)
+        return self._context.store.federation.get(self._context.datacenter).value
 
-    def _view(self) -> object:
-        """Returns a value that changes with the gateways. Comparing it is cheap, since rows are shared."""
-        published = self._published()
-        return list(self._server.local_gateways()), published and published.modify_index
+    def _local_gateways(self) -> list[CheckServiceNode]:
+        return list(self._context.store.catalog.mesh_gateways().value)
+
+    async def _wait_for_change(self, timeout_s: float) -> None:
+        """Waits until our gateways or their published state change. Comparing shared rows is cheap."""
+        store, clock = self._context.store, asyncio.get_running_loop().time
+        before, deadline = (self._local_gateways(), self._published()), clock() + timeout_s
+        while (self._local_gateways(), self._published()) == before and clock() < deadline:
+            watches = store.federation.all().watch, store.catalog.mesh_gateways().watch
+            await next_change(watches, deadline - clock())
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
         _check_size(gateways)
-        server = self._server
+        context = self._context
         state = FederationState(
-            datacenter=server.datacenter,
-            mesh_gateways=gateways,
-            raw_updated_at=raw_time(self._unix_ns()),
+            context.datacenter, gateways, raw_updated_at=raw_time(context.unix_ns())
         )
-        request = FederationStateRequest(
-            datacenter=server.primary_datacenter, op=FEDERATION_UPSERT, state=state
-        )
-        if server.datacenter == server.primary_datacenter:
-            await server.apply_locally(request)
+        if context.config.identity.is_primary:
+            await commit_state(context, FEDERATION_UPSERT, state)
         else:
-            await server.apply_in_primary(request)
+            await self.send_to_primary(state)
+
+    async def send_to_primary(self, state: FederationState) -> None:
+        """Makes a `FederationState.Apply` call with the replication token. Raises `ProconsulError`."""
+        config = self._context.config
+        primary, token = config.identity.primary_datacenter, config.replication_token()
+        request = FederationStateRequest(
+            datacenter=primary, op=FEDERATION_UPSERT, state=state, token=token
+        )
+        try:
+            await self._context.call(methods.FEDERATION_STATE_APPLY, request)
+        except ProconsulError as error:
+            self.last_error = str(error)
+            raise
+        self.last_error = ""
 
 
-async def prune_forever(server: FederationServer, interval_s: float) -> None:
+async def commit_state(context: ServerContext, operation: str, state: FederationState) -> None:
+    """Commits an upsert or a deletion to our own datacenter's Raft. Raises `ProconsulError`."""
+    request = FederationStateRequest(datacenter=context.datacenter, op=operation, state=state)
+    await context.apply(MessageType.FEDERATION_STATE, request)
+
+
+async def prune_forever(context: ServerContext, routes: ServerRoutes) -> None:
     """Deletes states of datacenters that the WAN pool does not know. Runs on the primary's leader."""
     while True:
-        await asyncio.sleep(interval_s)
-        await prune(server)
+        await asyncio.sleep(context.config.federation_state_prune_interval_s)
+        await prune(context, routes)
 
 
-async def prune(server: FederationServer) -> list[str]:
+async def prune(context: ServerContext, routes: ServerRoutes) -> list[str]:
     """Does so once and returns the datacenters' names. Failures are logged and repeated next time."""
-    gone = [s for s in server.states() if not server.knows_datacenter(s.datacenter)]
-    for state in gone:
-        log.info("pruning stale federation state: datacenter=%s", state.datacenter)
+    states = context.store.federation.all().value
+    gone = [state.datacenter for state in states if not routes.knows_datacenter(state.datacenter)]
+    for name in gone:
+        log.info("pruning stale federation state: datacenter=%s", name)
         try:
-            await server.apply_locally(
-                FederationStateRequest(
-                    datacenter=server.datacenter,
-                    op=FEDERATION_DELETE,
-                    state=FederationState(datacenter=state.datacenter),
-                )
-            )
+            await commit_state(context, FEDERATION_DELETE, FederationState(name))
         except ProconsulError as error:
             log.error("error pruning stale federation states: %s", error)
-    return [state.datacenter for state in gone]
+    return gone

@@ -12,11 +12,13 @@ from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.federation import states as f
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, prune_forever
-from proconsul.federation.status.port import FederationPort
+from proconsul.federation.states.replication import FederationStates
+from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, refuse
+from proconsul.server.routes import ServerRoutes
 from proconsul.server.subsystem import Subsystem, Work
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
@@ -82,17 +84,20 @@ class FederationStateEndpoints:
         return await self._scanner.scan("ListMeshGateways", request, call, query)
 
 
-def federation_states(context: ServerContext, port: FederationPort) -> Subsystem:
+def federation_states(
+    context: ServerContext,
+    routes: ServerRoutes,
+    publisher: FederationStateAntiEntropy,
+    locator: GatewayLocator | None,
+) -> Subsystem:
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
     states, config = FederationStateEndpoints(context), context.config
+    replicator = FederationStates(context, publisher, locator).replicator()
     leader_routines: dict[str, Work] = {}
     primary_routines: dict[str, Work] = {}
     if config.federation_anti_entropy:
-        publishing = FederationStateAntiEntropy(port, context.unix_ns)
-        leader_routines["federation-state-anti-entropy"] = publishing.run
-        primary_routines["federation-state-pruning"] = lambda: prune_forever(
-            port, config.federation_state_prune_interval_s
-        )
+        leader_routines["federation-state-anti-entropy"] = publisher.run
+        primary_routines["federation-state-pruning"] = lambda: prune_forever(context, routes)
     endpoints = [
         Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, states.apply),
         Endpoint(methods.FEDERATION_STATE_GET, Cost.POINT, states.get),
@@ -103,6 +108,6 @@ def federation_states(context: ServerContext, port: FederationPort) -> Subsystem
         endpoints,
         leader_routines=leader_routines,
         primary_routines=primary_routines,
-        secondary_routines={"federation-state-replication": port.replicator.run},
-        replicators={"federation-states": port.replicator},
+        secondary_routines={"federation-state-replication": replicator.run},
+        replicators={"federation-states": replicator},
     )

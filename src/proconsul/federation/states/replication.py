@@ -6,20 +6,24 @@ differs, including deletions (`agent/consul/federation_state_replication.go`). `
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
-import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
     FEDERATION_UPSERT,
     FederationState,
-    FederationStateRequest,
 )
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, commit_state
+from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (
     RateLimits,
     ReplicationSource,
@@ -27,11 +31,6 @@ from proconsul.server.replication.replicator import (
     RoundProgress,
 )
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.federation.states.ports import FederationServer
-    from proconsul.federation.transport.locator import GatewayLocator
-    from proconsul.telemetry.metrics import Metrics
 
 
 class Diff(Struct, frozen=True):
@@ -69,13 +68,22 @@ def _differs(ours: FederationState, theirs: FederationState, last_index: int) ->
 class FederationStates:
     """The `Replica` for federation states. It reports the outcome of each fetch to the locator."""
 
-    def __init__(self, server: FederationServer, locator: GatewayLocator | None) -> None:
-        self._server, self._locator = server, locator
+    def __init__(
+        self,
+        context: ServerContext,
+        publisher: FederationStateAntiEntropy,
+        locator: GatewayLocator | None,
+    ) -> None:
+        self._context, self._publisher, self._locator = context, publisher, locator
 
-    async def fetch(self, min_index: int, _token: str) -> tuple[int, Sequence[FederationState]]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Sequence[FederationState]]:
         """Makes a blocking `FederationState.List` call to the primary. Returns its index and states."""
+        primary = self._context.config.identity.primary_datacenter
+        request = DCSpecificRequest(
+            datacenter=primary, allow_stale=True, min_query_index=min_index, token=token
+        )
         try:
-            remote = await self._server.fetch_from_primary(min_index)
+            remote = await self._context.call(methods.FEDERATION_STATE_LIST, request)
         except (ProconsulError, TimeoutError):
             if self._locator is not None:
                 self._locator.replication_failed()
@@ -92,58 +100,44 @@ class FederationStates:
         Only deletions need the known primary. Each datacenter reports its own gateways, and without
         these routes we could not reach a primary that is being restored.
         """
-        todo = diff(self._server.states(), rows, last_index)
+        todo = diff(self._context.store.federation.all().value, rows, last_index)
         progress.begin(len(todo.deletions) + len(todo.updates))
         for state in todo.updates:
-            replica = msgspec.structs.replace(state, primary_modify_index=state.modify_index)
-            await progress.apply(partial(self._apply, FEDERATION_UPSERT, replica))
+            replica = replace(state, primary_modify_index=state.modify_index)
+            await progress.apply(partial(commit_state, self._context, FEDERATION_UPSERT, replica))
         if todo.deletions:
             await self._delete(todo.deletions, progress)
 
     async def _delete(self, missing: Sequence[FederationState], progress: RoundProgress) -> None:
         try:
-            kept = await self._server.confirmed_datacenters()
+            kept = await self._confirmed_datacenters()
         except ForeignPrimaryError:
             await self._publish_own(missing)  # noqa: ASYNC120 - if this is cancelled, the error does not matter
             raise
         gone = [state for state in missing if state.datacenter not in kept]
         progress.begin(len(gone))
         for state in gone:
-            await progress.apply(partial(self._apply, FEDERATION_DELETE, state))
+            await progress.apply(partial(commit_state, self._context, FEDERATION_DELETE, state))
             progress.log_deleted([state.datacenter])
+
+    async def _confirmed_datacenters(self) -> set[str]:
+        """Returns the datacenters that have a state on the primary's leader. Raises `ForeignPrimaryError`."""
+        primary, token = self._context.primary, self._context.config.replication_token()
+        await primary.verify(token)
+        response = await primary.read(methods.FEDERATION_STATE_LIST, DCSpecificRequest(token=token))
+        await primary.verify(token)
+        return {state.datacenter for state in response.states or ()}
 
     async def _publish_own(self, missing: Sequence[FederationState]) -> None:
         """Gives a new primary its route to us. Anti-entropy does not, because our copy looks current."""
-        server = self._server
         for state in missing:
-            if state.datacenter == server.datacenter:
-                own = msgspec.structs.replace(state, primary_modify_index=0)
-                await server.apply_in_primary(
-                    FederationStateRequest(
-                        datacenter=server.primary_datacenter, op=FEDERATION_UPSERT, state=own
-                    )
-                )
+            if state.datacenter == self._context.datacenter:
+                await self._publisher.send_to_primary(replace(state, primary_modify_index=0))
 
-    async def _apply(self, operation: str, state: FederationState) -> None:
-        await self._server.apply_locally(
-            FederationStateRequest(datacenter=self._server.datacenter, op=operation, state=state)
-        )
-
-
-def federation_state_replicator(
-    server: FederationServer,
-    locator: GatewayLocator | None,
-    metrics: Metrics,
-    wall: Callable[[], float],
-    limits: RateLimits | None = None,
-) -> Replicator:
-    """Creates the replicator that runs on a secondary's leader."""
-    return Replicator(
-        "federation_state",
-        FederationStates(server, locator),
-        ReplicationSource(server.replication_token, server.primary_appeared),
-        metrics,
-        wall,
-        limits,
-        "consul.federation.replication",
-    )
+    def replicator(
+        self, wall: Callable[[], float] = time.time, limits: RateLimits | None = None
+    ) -> Replicator:
+        """Creates the loop that runs on a secondary's leader."""
+        context, prefix = self._context, "consul.federation.replication"
+        source = ReplicationSource(context.config.replication_token, context.primary_appeared)
+        return Replicator("federation_state", self, source, context.metrics, wall, limits, prefix)

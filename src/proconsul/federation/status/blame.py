@@ -6,10 +6,9 @@ them, so that reports can show it once. It consists of the kind of part and of t
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping
 
-from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.causes import Cause, Failure
 
 GATEWAY, SERVERS, CERTIFICATE, REPLICATION = "gateway", "servers", "certificate", "replication"
 GOSSIP_KEY, CLOCK = "gossip-key", "clock"
@@ -51,33 +50,27 @@ _FIRST_GATEWAY = {
 }
 
 
-def add_faults(here: str, rows: Sequence[dict[str, Any]]) -> None:
-    """Adds `Fault` to each failure, and `CutBy` to each row, in a report from the datacenter `here`."""
-    own = next(row for row in rows if row["Local"])
-    own_gateways = {gateway["Address"]: gateway["Reachable"] for gateway in own["Gateways"]}
-    for row in rows:
-        for failure in (row, *row["Problems"], *row["Warnings"], *row["Servers"], *row["Gateways"]):
-            if "Cause" in failure:
-                failure["Fault"] = _fault(failure, here, row["Datacenter"], own_gateways)
-        faults = {failure["Fault"] for failure in (row, *row["Problems"]) if "Fault" in failure}
-        row["CutBy"] = [] if row is own and row["Reachable"] else sorted(filter(cuts_calls, faults))
-
-
 def cuts_calls(fault: str) -> bool:
     """Returns False for a fault that stops only replication."""
     return not fault.startswith(REPLICATION)
 
 
-def _fault(failure: dict[str, Any], here: str, there: str, own_gateways: dict[str, bool]) -> str:
-    cause = Cause(failure["Cause"])
+def attribute_fault(
+    failure: Failure, address: str, here: str, there: str, own_gateways: Mapping[str, bool]
+) -> str:
+    """Returns the fault behind a failed probe from `here` to `there`.
+
+    `address` is that of the probed server or gateway, if any. `own_gateways` says which of ours work at home.
+    """
+    cause = failure.cause
     if cause in _BETWEEN:
         return f"{_BETWEEN[cause]}/"
     if cause in _HERE:
         return f"{_HERE[cause]}/{here}"
-    place = failure.get("GatewayOf", there)
+    place = failure.gateway_of or there
     if cause in _FIRST_GATEWAY:
         # A server dials the primary's gateways when its own fail, and a firewall may forbid that.
         are_down = own_gateways and not any(own_gateways.values())
-        is_ours = failure.get("Gateway", failure.get("Address")) in own_gateways
+        is_ours = (failure.gateway or address) in own_gateways
         return f"{GATEWAY}/{here if are_down or is_ours else place}"
     return f"{_THERE.get(cause, DATACENTER)}/{place}"

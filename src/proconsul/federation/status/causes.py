@@ -9,18 +9,22 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from enum import Enum
-from typing import Any
+from typing import TypeVar
 
-from msgspec import Struct, field
+from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError, AclNotFoundError, NoLeaderError
+from proconsul.federation.status.reports import Probe
 from proconsul.net import tls_errors as tls
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.server.replication.replicator import TOKEN_RULES
 from proconsul.util.errors import RemoteError
+
+ProbeT = TypeVar("ProbeT", bound=Probe)
 
 
 class Cause(Enum):
@@ -129,7 +133,7 @@ class Failure(Struct, frozen=True):
     remedy: str = ""
     gateway: str = ""
     needed: str = ""
-    offered: tuple[str, ...] = field(default=())
+    offered: tuple[str, ...] = ()
     timed_out: bool = False
     """True if the connection stayed open without a response. A gateway without a route closes it."""
     suspects: tuple[Suspect, ...] = ()
@@ -137,25 +141,20 @@ class Failure(Struct, frozen=True):
     gateway_of: str = ""
     """The datacenter of the faulty gateway, for causes that occur at either end of a route."""
 
-    def as_json(self) -> dict[str, Any]:
-        """Returns the fields that describe the failure in a row of the report."""
-        out: dict[str, Any] = {
-            "Hop": self.hop.value,
-            "Part": _PARTS.get(self.cause, self.hop.value),
-            "Cause": self.cause.value,
-            "Reason": self.reason,
-            "Remedy": self.remedy,
-        }
-        if self.gateway:
-            out["Gateway"] = self.gateway
-        if self.gateway_of:
-            out["GatewayOf"] = self.gateway_of
-        if self.suspects:
-            out["Suspects"] = [suspect.value for suspect in self.suspects]
-        if self.needed:
-            out["NeededName"] = self.needed
-            out["OfferedNames"] = list(self.offered)
-        return out
+    def describe(self, row: ProbeT) -> ProbeT:
+        """Returns a row of the report with the fields of this failure."""
+        return replace(
+            row,
+            hop=self.hop.value,
+            part=_PARTS.get(self.cause, self.hop.value),
+            cause=self.cause.value,
+            reason=self.reason,
+            remedy=self.remedy,
+            gateway=self.gateway,
+            needed_name=self.needed,
+            offered_names=self.offered,
+            suspects=tuple(suspect.value for suspect in self.suspects),
+        )
 
 
 def chain(error: BaseException | None) -> Iterator[BaseException]:

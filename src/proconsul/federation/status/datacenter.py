@@ -6,18 +6,19 @@ gateways, which the calls of services cannot. `Problems` has everything else tha
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Coroutine, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
-from proconsul.domain.errors import AccessDeniedError, NoLeaderError
+from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.states import addresses, usable
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
-from proconsul.federation.status.causes import Cause, Failure, denied, failure_of, is_silent
+from proconsul.federation.status.blame import attribute_fault, cuts_calls
+from proconsul.federation.status.causes import Cause, Failure, failure_of, is_silent
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
@@ -25,27 +26,36 @@ from proconsul.federation.status.diagnosis import (
     registered_fault,
 )
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
-from proconsul.federation.status.rows import state_json, unusable_json
+from proconsul.federation.status.reports import Probe
+from proconsul.federation.status.rows import gateway_row, state_summary, unusable_gateways
+from proconsul.federation.status.status_report import (
+    DatacenterRow,
+    GatewayRow,
+    MemberRow,
+    ProblemRow,
+    WarningRow,
+)
+from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.locator import Gateway, GatewaySource
+from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, DialStage
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.address import host_port
 
-if TYPE_CHECKING:
-    from proconsul.federation.status.collector import StatusServer, WanServer
+RowT = TypeVar("RowT", bound=WarningRow | MemberRow | GatewayRow | DatacenterRow)
 
 
 class DatacenterStatus:
     """Call `probe` for this datacenter and for our own, and then `report`."""
 
     def __init__(
-        self, server: StatusServer, prober: FederationProber, name: str, members: list[WanServer]
+        self, server: Vantage, prober: FederationProber, name: str, members: list[WanServer]
     ) -> None:
         self._server, self._prober, self._name, self._members = server, prober, name, members
         self._is_own = name == server.datacenter
-        self._state = next((s for s in server.states() if s.datacenter == name), None)
+        self._state = next((s for s in server.states if s.datacenter == name), None)
         published = (self._state and self._state.mesh_gateways) or ()
-        self._registered = server.local_gateways() if self._is_own else published
+        self._registered = server.local_gateways if self._is_own else published
         self._group = faults.GatewayGroup(
             name, self._registered[:GATEWAYS_MAX], server.has_managed_ca
         )
@@ -65,8 +75,10 @@ class DatacenterStatus:
         """Probes the route of normal calls, each gateway and each server concurrently."""
         name, prober = self._name, self._prober
         calls: list[Coroutine[Any, Any, Any]] = [
-            prober.timed(partial(self._server.leader_of, name)),
-            self._check_permissions(),
+            prober.timed(
+                self._server.call, methods.STATUS_LEADER, DCSpecificRequest(datacenter=name)
+            ),
+            prober.permissions(self._server, name),
             *(prober.gateway(gateway, name) for gateway in self._gateways),
             *(
                 prober.server(Destination(name, m.node, m.address), reads_clock=m.is_proconsul)
@@ -74,7 +86,7 @@ class DatacenterStatus:
             ),
         ]
         first, self._refusal, *rest = await run_concurrently("federation-status", calls)
-        self._leader, self._whole_route = first
+        self._leader, self._whole_route = first[0] or "", first[1]
         self._through = dict(zip(self._gateways, rest, strict=False))
         self._servers = rest[len(self._gateways) :]
         if self._is_own:
@@ -83,29 +95,7 @@ class DatacenterStatus:
                 failure = failure and replace(failure, gateway_of=name)
                 self._through[gateway] = replace(outcome, failure=failure)
 
-    async def _check_permissions(self) -> Failure | None:
-        """Returns a failure if the primary denies us permissions that the federation needs."""
-        server = self._server
-        if self._is_own or self._name != server.primary_datacenter or server.locator is None:
-            return None
-
-        async def ask(until: float) -> str:
-            await server.read_in_primary(until)
-            return ""
-
-        refusal = partial(
-            denied, server.datacenter, self._name, has_token=server.has_replication_token
-        )
-        read = (await self._prober.timed(ask))[1].failure
-        if read is not None and read.cause is Cause.ACL:
-            return refusal("read", read.reason)
-        return (
-            refusal("write", error)
-            if is_error(error := server.publishing_error, AccessDeniedError)
-            else None
-        )
-
-    async def report(self, home: DatacenterStatus) -> dict[str, Any]:
+    async def report(self, home: DatacenterStatus) -> DatacenterRow:
         """Returns the row, after the probes that depend on the first results."""
         calls: list[Coroutine[Any, Any, Any]] = [
             self._ask_directly(),
@@ -118,27 +108,45 @@ class DatacenterStatus:
             self._explain_timeouts(unreached)
         failure = self._verdict(home) or self._refusal
         problems = {p.cause: p for p in (*self._problems(home), inbound) if p and not failure}
-        row: dict[str, Any] = {
-            "Datacenter": self._name,
-            "Primary": self._name == self._server.primary_datacenter,
-            "Local": self._is_own,
-            **ProbeOutcome(failure, self._whole_route.round_trip_s).as_json(),
-            "Problems": [{**p.as_json(), "Inbound": p is inbound} for p in problems.values()],
-            "Warnings": [unreached.as_json()] if unreached else [],
-            "Leader": self._leader,
-            "AliveServers": sum(m.status == "alive" for m in self._members),
-            "FailedServers": sum(m.status != "alive" for m in self._members),
-            "Servers": [
-                {"Node": m.node, "Address": host_port(m.address), "Status": m.status, **o.as_json()}
-                for m, o in zip(self._members, self._servers, strict=True)
-            ],
-            "Gateways": [self._gateway_row(gateway) for gateway in self._gateways],
-            "FederationState": state_json(self._state),
-            "UnusableGateways": unusable_json(self._registered),
-        }
-        if direct:
-            row["RemoteGateways"] = [{"Address": str(g), **o.as_json()} for g, o in direct]
-        return row
+        describe = partial(self._describe, home)
+        rows = [(ProblemRow(inbound=p is inbound), ProbeOutcome(p)) for p in problems.values()]
+        row = replace(
+            self._members_row(home),
+            problems=tuple(describe(*pair) for pair in rows),
+            warnings=(describe(WarningRow(), ProbeOutcome(unreached)),) if unreached else (),
+            remote_gateways=tuple(o.describe(Probe(address=str(g))) for g, o in direct),
+        )
+        row = self._describe(home, row, ProbeOutcome(failure, self._whole_route.round_trip_s))
+        cuts = {p.fault for p in (row, *row.problems) if p.fault and cuts_calls(p.fault)}
+        return row if self._is_own and row.reachable else replace(row, cut_by=tuple(sorted(cuts)))
+
+    def _members_row(self, home: DatacenterStatus) -> DatacenterRow:
+        """Returns the row with its servers and gateways, but without a verdict."""
+        describe, members = partial(self._describe, home), self._members
+        rows = (
+            MemberRow(node=m.node, address=host_port(m.address), status=m.status) for m in members
+        )
+        gateways = (gateway_row(self._server, self._name, g, self._used) for g in self._gateways)
+        return DatacenterRow(
+            datacenter=self._name,
+            primary=self._name == self._server.primary_datacenter,
+            local=self._is_own,
+            leader=self._leader,
+            alive_servers=sum(m.status == "alive" for m in members),
+            failed_servers=sum(m.status != "alive" for m in members),
+            servers=tuple(map(describe, rows, self._servers)),
+            gateways=tuple(map(describe, gateways, (self._through[g] for g in self._gateways))),
+            federation_state=state_summary(self._state) if self._state else None,
+            unusable_gateways=tuple(unusable_gateways(self._registered)),
+        )
+
+    def _describe(self, home: DatacenterStatus, row: RowT, outcome: ProbeOutcome) -> RowT:
+        """Returns the row with the outcome, and with the fault behind a failure."""
+        if failure := outcome.failure:
+            ours = {str(gateway): probe.is_ok for gateway, probe in home._through.items()}
+            fault = attribute_fault(failure, row.address, home._name, self._name, ours)
+            row = replace(row, fault=fault, gateway_of=failure.gateway_of)
+        return outcome.describe(row)
 
     @property
     def _uses_gateways(self) -> bool:
@@ -257,19 +265,16 @@ class DatacenterStatus:
             )
         if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
             return failure
-        if is_error(join_error := server.join_error(self._name), GossipEncryptionError):
-            return faults.gossip_keys_differ(
-                server.datacenter, self._name, server.primary_datacenter
-            )
-        if not (self._members or self._state) and self._name in server.applicants():
+        join_error = server.join_errors.get(self._name, "")
+        keys = faults.gossip_keys_differ(server.datacenter, self._name, server.primary_datacenter)
+        if is_error(join_error, GossipEncryptionError):
+            return keys
+        if not (self._members or self._state) and self._name in server.applicants:
             reason = (
                 f"servers of {self._name} connect with valid certificates, but do not get into the WAN "
                 "pool. Most likely they have another gossip key; the log of this server has the error"
             )
-            fault = faults.gossip_keys_differ(
-                server.datacenter, self._name, server.primary_datacenter
-            )
-            return replace(fault, reason=reason)
+            return replace(keys, reason=reason)
         for outcomes in (
             self._servers,
             [self._through[g] for g in self._gateways if g in self._used],
@@ -308,18 +313,6 @@ class DatacenterStatus:
                 yield outcome.failure
         for member, outcome in zip(self._members, self._servers, strict=True):
             yield faults.clock_skew(self._server.node, member.node, outcome.clock_ahead_s)
-
-    def _gateway_row(self, gateway: Gateway) -> dict[str, Any]:
-        locator, now = self._server.locator, asyncio.get_running_loop().time()
-        failed = locator is not None and locator.is_failed(gateway, self._name, now)
-        return {
-            "Address": str(gateway),
-            "Source": gateway.source.value,
-            # Within our own datacenter, servers are dialled without gateways
-            "LastDial": "none" if self._is_own else "failed" if failed else "ok",
-            "Used": gateway in self._used,
-            **self._through[gateway].as_json(),
-        }
 
 
 def _is_local(gateway: Gateway) -> bool:

@@ -17,8 +17,8 @@ from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.federation.status import reports
-from proconsul.federation.status.port import FederationPort
 from proconsul.federation.status.probe import GATEWAYS_MAX
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
@@ -44,13 +44,14 @@ def encoded(report: ReportRecord) -> ServerReport:
     return ServerReport(to_json(report).decode())
 
 
-async def probe_report(
-    port: FederationPort, replicators: Mapping[str, Replicator]
+def probe_report(
+    context: ServerContext, probed: FederationStatus, replicators: Mapping[str, Replicator]
 ) -> reports.ProbeReport:
-    """Probes all datacenters as `federation status` does, and adds gateways and replication."""
-    status = msgspec.convert(await port.quiet_report(), prepared(reports.Status))
-    gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in port.states()}
-    gateways[port.datacenter] = _gateways(port.local_gateways())
+    """Keeps of the probes what agents need, and adds gateways and replication."""
+    status = msgspec.convert(msgspec.to_builtins(probed), prepared(reports.Status))
+    states = context.store.federation.all().value
+    gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in states}
+    gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
     return reports.ProbeReport(status, gateways, replicas)
 

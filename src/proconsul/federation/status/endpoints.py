@@ -15,13 +15,12 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import CannotReportError, PermissionDeniedError, UnknownServerError
 from proconsul.domain.federation.states import (
-    DialBackRequest,
     ServerClock,
     ServerReport,
     ServerReportRequest,
 )
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.port import FederationPort
+from proconsul.federation.status.reporter import StatusReporter
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, HopError
@@ -103,7 +102,7 @@ class ReportRelay:
 def reports(
     context: ServerContext,
     relay: ReportRelay,
-    port: FederationPort,
+    reporter: StatusReporter,
     replicators: Mapping[str, Replicator],
     raft: RaftNode,
     views: RaftViews,
@@ -115,7 +114,7 @@ def reports(
         from proconsul.federation.status import documents
 
         running = {} if context.config.identity.is_primary else replicators
-        found = await documents.probe_report(port, running)
+        found = documents.probe_report(context, await reporter.probe(is_quiet=True), running)
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
         probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
         return documents.encoded(found)
@@ -126,10 +125,7 @@ def reports(
         return documents.encoded(await documents.details(context, raft, views, snapshots.report()))
 
     async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:  # noqa: ASYNC124 - as all handlers
-        return ServerClock(port.node, context.unix_ns() / 1e9)
-
-    async def dial_back(request: DialBackRequest, _call: Call) -> str:
-        return await port.dial_back(request.source_datacenter, request.source_node)
+        return ServerClock(context.config.identity.node_name, context.unix_ns() / 1e9)
 
     probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
@@ -145,6 +141,8 @@ def reports(
             ),
             # These have to work while tokens do not, and reveal no addresses.
             Endpoint(methods.STATUS_CLOCK, Cost.POINT, clock, needs_token=False),
-            Endpoint(methods.STATUS_DIAL_BACK, Cost.EVERYBODY, dial_back, needs_token=False),
+            Endpoint(
+                methods.STATUS_DIAL_BACK, Cost.EVERYBODY, reporter.dial_back, needs_token=False
+            ),
         ]
     )

@@ -14,18 +14,24 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, Banner, banner_node_at
 from proconsul.domain.federation.server_names import server_name
-from proconsul.domain.federation.states import DialBackRequest, ServerClock
+from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.causes import Cause, Failure, failure_of
+from proconsul.federation.status.causes import Cause, Failure, ProbeT, denied, failure_of
+from proconsul.federation.status.reports import Peer
+from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway
 from proconsul.net import tcp, trust
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -62,22 +68,14 @@ class ProbeOutcome(Struct, frozen=True):
     def is_ok(self) -> bool:
         return self.failure is None
 
-    def as_json(self) -> dict[str, Any]:
-        """Returns the fields that describe the result in a row of the report."""
-        out: dict[str, Any] = {
-            "Reachable": self.is_ok,
-            "RoundTripMS": milliseconds(self.round_trip_s),
-        }
-        if self.failure is not None:
-            out |= self.failure.as_json()
+    def describe(self, row: ProbeT) -> ProbeT:
+        """Returns a row of the report with the fields of this result."""
+        if self.round_trip_s is not None:
+            row = replace(row, round_trip_ms=round(self.round_trip_s * 1000, 3))
         if (peer := self.peer) is not None:
-            out["Peer"] = {
-                "Address": host_port(peer.address),
-                "ServerName": peer.server_name or "",
-                "Names": list(peer.dns_names),
-                "ALPN": peer.alpn or "",
-            }
-        return out
+            tls = peer.server_name or "", tuple(peer.dns_names), peer.alpn or ""
+            row = replace(row, peer=Peer(host_port(peer.address), *tls))
+        return self.failure.describe(row) if self.failure else replace(row, reachable=True)
 
 
 class FederationProber:
@@ -174,17 +172,32 @@ class FederationProber:
             except (ProconsulError, OSError, ValueError):
                 return None
 
-    async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, ProbeOutcome]:
-        """Makes `call(deadline)`. Returns its response ("" after a failure), and how long it took."""
+    async def timed(
+        self, call: RpcCaller, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> tuple[ResponseT | None, ProbeOutcome]:
+        """Makes a normal call. Returns its response (None after a failure), and how long it took."""
         async with self._slots:
             until = self._until(PROBE_S)
             started = time.perf_counter()
             try:
                 async with asyncio.timeout_at(until):
-                    response = await call(until)
+                    response = await call(method, request)
             except (ProconsulError, TimeoutError) as error:
-                return "", ProbeOutcome(failure_of(error))
+                return None, ProbeOutcome(failure_of(error))
             return response, ProbeOutcome(None, time.perf_counter() - started)
+
+    async def permissions(self, server: Vantage, datacenter: str) -> Failure | None:
+        """Returns a failure if `datacenter` is the primary, and denies us what the federation needs."""
+        primary, token = server.primary_datacenter, server.replication_token
+        if datacenter != primary or server.datacenter == primary or server.locator is None:
+            return None
+        refusal = partial(denied, server.datacenter, primary, has_token=bool(token))
+        query = FederationStateQuery(datacenter=primary, target_datacenter=primary, token=token)
+        _, read = await self.timed(server.call, methods.FEDERATION_STATE_GET, query)
+        if read.failure is not None and read.failure.cause is Cause.ACL:
+            return refusal("read", read.failure.reason)
+        error = server.publishing_error
+        return refusal("write", error) if is_error(error, AccessDeniedError) else None
 
     async def _ping(
         self, dial: Callable[[float], Awaitable[Stream]], timeout_s: float, clock_of: str = ""
@@ -251,8 +264,3 @@ def _client_hello(name: str) -> bytes:
     with suppress(ssl.SSLWantReadError):
         tls.do_handshake()
     return outgoing.read()
-
-
-def milliseconds(seconds: float | None) -> float | None:
-    """Rounds to three decimal places."""
-    return None if seconds is None else round(seconds * 1000, 3)

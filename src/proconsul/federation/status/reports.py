@@ -1,8 +1,7 @@
 """What a server reports to agents: its probes of the federation, and details about itself.
 
-`Status` reads the JSON of `federation.status.collector`. Agents and servers may differ in version, so a new
-field needs a default. The responses of the HTTP API are made from these types in
-`federation/status/overview`.
+Agents and servers may differ in version, so a new field needs a default. `overview` makes its responses from
+these types, and `status_report` extends them for `federation status`.
 """
 
 from __future__ import annotations
@@ -41,6 +40,7 @@ class Probe(ReportRecord, frozen=True):
     offered_names: tuple[str, ...] = ()
     suspects: tuple[str, ...] = ()
     fault: str = ""
+    """Failures with the same fault, such as `gateway/dc2`, have one cause."""
     inbound: bool = False
     """True for a fault of the route back to the server that reports."""
 
@@ -51,6 +51,7 @@ class ServerProbe(Probe, frozen=True):
 
 class GatewayProbe(Probe, frozen=True):
     source: str = "catalog"
+    """How the server knows the gateway: configured, replicated or catalog."""
 
 
 class DatacenterProbe(Probe, frozen=True):
@@ -58,6 +59,7 @@ class DatacenterProbe(Probe, frozen=True):
     servers: tuple[ServerProbe, ...] = ()
     gateways: tuple[GatewayProbe, ...] = ()
     remote_gateways: tuple[Probe, ...] = ()
+    """The datacenter's own gateways. They are asked directly only if one of ours is silent."""
     problems: tuple[Probe, ...] = ()
     """What stops calls although the servers are reachable."""
 

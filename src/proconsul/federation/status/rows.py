@@ -1,54 +1,52 @@
-"""The parts of the federation's status report that need no probes, as JSON."""
+"""The parts of the federation's status report that need no probes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+import asyncio
+from collections.abc import Iterator, Sequence
 
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, CheckServiceNode
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.federation.states import FederationState, usable
 from proconsul.federation.status.causes import Cause, failure_of
+from proconsul.federation.status.status_report import (
+    GatewayRow,
+    ReplicationRow,
+    StateSummary,
+    UnusableGateway,
+)
+from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.locator import Gateway
 from proconsul.server.replication.replicator import ReplicationStatus
+from proconsul.util.address import host_port
 from proconsul.util.clock import rfc3339
 
 
-def replication_json(status: ReplicationStatus | None) -> dict[str, Any] | None:
-    """Returns None in the primary. Only a leader replicates; on other servers `Running` is false."""
-    if status is None:
-        return None
-    failure = failure_of(remote_error(status.last_error)) if status.last_error else None
-    return {
-        "Running": status.running,
-        "LastSuccess": rfc3339(status.last_success),
-        "LastFailure": rfc3339(status.last_failure),
-        "LastError": status.last_error,
-        "Remedy": failure.remedy if failure is not None and failure.cause is Cause.ACL else "",
-        "FailuresInARow": status.failures_in_a_row,
-        "RemoteIndex": status.remote_index,
-        "LagStates": status.lag,
-        "LagIndexes": status.lag_indexes,
-    }
+def replication_row(status: ReplicationStatus) -> ReplicationRow:
+    """Returns the state of this server's loop, without the problems that only the leader knows."""
+    failure = failure_of(remote_error(status.last_error))
+    return ReplicationRow(
+        running=status.running,
+        last_success=rfc3339(status.last_success),
+        last_failure=rfc3339(status.last_failure),
+        last_error=status.last_error,
+        remedy=failure.remedy if failure.cause is Cause.ACL else "",
+        failures_in_a_row=status.failures_in_a_row,
+        remote_index=status.remote_index,
+        lag_states=status.lag,
+        lag_indexes=status.lag_indexes,
+    )
 
 
-def state_json(state: FederationState | None) -> dict[str, Any] | None:
-    """Returns a summary of a federation state; None if there is none."""
-    if state is None:
-        return None
-    nodes = state.mesh_gateways or []
-    return {
-        "Gateways": len(nodes),
-        "UsableGateways": len(usable(nodes)),
-        "ModifyIndex": state.modify_index,
-        "PrimaryModifyIndex": state.primary_modify_index,
-    }
+def state_summary(state: FederationState) -> StateSummary:
+    """Counts the gateways of a federation state."""
+    nodes, indexes = state.mesh_gateways or [], (state.modify_index, state.primary_modify_index)
+    return StateSummary(len(nodes), len(usable(nodes)), *indexes)
 
 
-def unusable_json(nodes: Sequence[CheckServiceNode]) -> list[dict[str, Any]]:
-    """Returns the registered gateways that are not used, with the reason."""
+def unusable_gateways(nodes: Sequence[CheckServiceNode]) -> Iterator[UnusableGateway]:
+    """Yields the registered gateways that are not used, with the reason."""
     good = {id(node) for node in usable(nodes)}
-    out = []
     for node in nodes:
         if id(node) in good:
             continue
@@ -57,5 +55,16 @@ def unusable_json(nodes: Sequence[CheckServiceNode]) -> list[dict[str, Any]]:
             reason = f"critical check {critical[0].check_id!r}: {critical[0].output}".rstrip(": ")
         else:
             reason = f"no service meta {META_WAN_FEDERATION}=1: started without -expose-servers"
-        out.append({"Address": str(Gateway(node.best_address(wan=False))), "Reason": reason})
-    return out
+        yield UnusableGateway(host_port(node.best_address(wan=False)), reason)
+
+
+def gateway_row(
+    server: Vantage, datacenter: str, gateway: Gateway, used: Sequence[Gateway]
+) -> GatewayRow:
+    """Returns what normal calls have shown about a gateway that leads to `datacenter`."""
+    now = asyncio.get_running_loop().time()
+    failed = server.locator is not None and server.locator.is_failed(gateway, datacenter, now)
+    # Within our own datacenter, servers are dialled without gateways
+    last_dial = "none" if datacenter == server.datacenter else "failed" if failed else "ok"
+    source, is_used = gateway.source.value, gateway in used
+    return GatewayRow(address=str(gateway), source=source, last_dial=last_dial, used=is_used)

@@ -78,7 +78,10 @@ def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 async def status(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation-status: every datacenter as seen from here."""
-    return api.json(req, await api.agent.federation_status(api.token(req)))
+    report = await api.agent.federation_status(api.token(req))
+    from proconsul.federation.status.status_report import public_json  # clients never load it
+
+    return api.json(req, public_json(report))
 
 
 async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:

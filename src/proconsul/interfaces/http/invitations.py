@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from proconsul.domain.base import GoStruct, prepared
-from proconsul.domain.enrolment.invitations import InviteRequest, RevokeRequest
+from proconsul.domain.enrolment.invitations import CreatedInvitation, InviteRequest, RevokeRequest
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
@@ -44,8 +44,8 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     except (msgspec.DecodeError, ValueError, DomainError) as error:
         raise bad_request(f"Invalid invitation: {error}") from None
     created = await api.agent.rpc(methods.INVITATION_CREATE, request)
-    summary = msgspec.to_builtins(created.invitation)
-    return api.json(req, {**summary, "Line": created.line, "Warnings": list(created.warnings)})
+    summary = msgspec.structs.asdict(created.invitation)
+    return api.json(req, CreatedInvitation(**summary, line=created.line, warnings=created.warnings))
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:

@@ -66,6 +66,12 @@ def lists_as_rows(fields: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def report_as_rows(report: msgspec.Struct) -> dict[str, Any]:
+    """Returns the fields of a report as a document whose lists are encoded in batches."""
+    fields = zip(report.__struct_encode_fields__, msgspec.structs.astuple(report), strict=True)
+    return lists_as_rows(dict(fields))
+
+
 def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
     """`newline` is a line break with the present indentation, or empty for compact JSON."""
     if isinstance(value, Rows):

@@ -162,3 +162,14 @@ def test_statuses_of_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert status("127.0.0.1:1", "-nope") == 2
     assert main(["federation", "status", "-h"]) == 0
     assert "-json" in capsys.readouterr().out
+
+
+def test_a_newer_agent_may_add_fields_but_not_change_them(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with agent({**REPORT, "Later": 1}) as address:
+        assert status(address, "-json") == 1
+    assert json.loads(capsys.readouterr().out)["Later"] == 1
+    with agent({**REPORT, "Healthy": "partly"}) as address:
+        assert status(address) == 2
+    assert "use the agent's version of proconsul" in capsys.readouterr().err

@@ -7,6 +7,10 @@ import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given, settings
@@ -14,6 +18,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from proconsul.cluster import rate
+from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import (
@@ -27,8 +32,10 @@ from proconsul.federation.states.anti_entropy import (
     prune,
     sort_gateways,
 )
-from proconsul.federation.states.replication import diff, federation_state_replicator
+from proconsul.federation.states.replication import FederationStates, diff
 from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.server.replication.replicator import RateLimits, Replicator
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
@@ -61,16 +68,28 @@ class FakeServer:
     changed: Signal = field(default_factory=Signal)
     next_index: int = 100
 
-    def states(self) -> list[FederationState]:
-        return [self.own[name] for name in sorted(self.own)]
+    def __post_init__(self) -> None:
+        """Adds the parts of a `ServerContext` that the loops use."""
+        identity = Identity("s", "i", self.datacenter, self.primary_datacenter)
+        self.config = SimpleNamespace(identity=identity, replication_token=str)
+        self.metrics, self.unix_ns = Metrics(), lambda: 1_700_000_000_000_000_000
+        self.primary = SimpleNamespace(verify=AsyncMock(), read=self.call)
+        self.waiters: set[Callable[[], None]] = set()
+        watch = SimpleNamespace(add=self.waiters.add, cancel=self.waiters.discard)
+        found = partial(SimpleNamespace, watch=watch)
+        self.store = SimpleNamespace(
+            catalog=SimpleNamespace(mesh_gateways=lambda: found(value=self.gateways)),
+            federation=SimpleNamespace(
+                all=lambda: found(value=[self.own[name] for name in sorted(self.own)]),
+                get=lambda name: found(value=self.own.get(name)),
+            ),
+        )
 
-    def local_gateways(self) -> list[CheckServiceNode]:
-        return self.gateways
+    def wake(self) -> None:
+        for waiter in self.waiters:
+            waiter()
 
-    async def wait_for_change(self, seen: Callable[[], object], timeout_s: float) -> None:
-        await self.changed.wait(timeout_s)
-
-    async def apply_locally(self, request: FederationStateRequest) -> None:
+    async def apply(self, _type: object, request: FederationStateRequest) -> None:
         if self.apply_error is not None:
             raise self.apply_error
         assert request.state is not None
@@ -83,24 +102,16 @@ class FakeServer:
             self.own[name] = replace(request.state, modify_index=self.next_index)
         self.sent.append(request)
 
-    async def fetch_from_primary(self, min_index: int) -> IndexedFederationStates:
-        self.requests.append(min_index)
+    async def call(self, method: Method, request: Any) -> Any:
         if self.error is not None:
             raise self.error
-        if min_index == self.remote.index:
-            await self.changed.wait(60)
+        if method is methods.FEDERATION_STATE_APPLY:
+            return self.sent.append(request)
+        if request.allow_stale:
+            self.requests.append(request.min_query_index)
+            if request.min_query_index == self.remote.index:
+                await self.changed.wait(60)
         return self.remote
-
-    async def confirmed_datacenters(self) -> set[str]:
-        return {state.datacenter for state in self.remote.states or ()}
-
-    def replication_token(self) -> str:
-        return ""
-
-    async def apply_in_primary(self, request: FederationStateRequest) -> None:
-        if self.error is not None:
-            raise self.error
-        self.sent.append(request)
 
     def knows_datacenter(self, datacenter: str) -> bool:
         return datacenter in self.known
@@ -178,7 +189,9 @@ async def replicating(
     """Run the loop beside `test`."""
     locator = GatewayLocator("dc2", "dc1", random.Random(1))
     locator.set_leader(True)
-    routine = federation_state_replicator(server, locator, Metrics(), lambda: 1234.0, QUICK)
+    routine = FederationStates(server, FederationStateAntiEntropy(server), locator).replicator(
+        lambda: 1234.0, QUICK
+    )
     routine.locator = locator  # type: ignore[attr-defined]
     task = asyncio.create_task(routine.run())
     try:
@@ -285,7 +298,7 @@ def test_order_and_outputs_of_checks_are_no_change() -> None:
 async def publishing(
     server: FakeServer,
 ) -> AsyncIterator[None]:
-    routine = FederationStateAntiEntropy(server, lambda: 1_700_000_000_000_000_000)
+    routine = FederationStateAntiEntropy(server)
     task = asyncio.create_task(routine.run())
     try:
         yield
@@ -305,10 +318,10 @@ async def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> Non
         assert request.state.datacenter == "dc2"
         assert request.state.updated_at_ns == 1_700_000_000_000_000_000
         server.own["dc2"] = request.state
-        server.changed.fire()
+        server.wake()
         await asyncio.sleep(0)
         server.gateways = [gateway_node(LOCAL), gateway_node(("10.2.0.2", 1), node="g2")]
-        server.changed.fire()
+        server.wake()
         await until(lambda: len(server.sent) == 2)
         assert len(server.sent[1].state.mesh_gateways or ()) == 2  # type: ignore[union-attr]
 
@@ -332,7 +345,7 @@ async def test_the_primary_commits_its_own_itself_and_an_empty_one_too() -> None
     async with publishing(server):
         await until(lambda: server.applied)
         assert server.applied == [("upsert", "dc1")]
-        server.changed.fire()
+        server.wake()
         await asyncio.sleep(0.01)
         assert len(server.applied) == 1
 
@@ -344,11 +357,11 @@ async def test_pruning_drops_datacenters_that_left() -> None:
     server = FakeServer(
         datacenter="dc1", own={n: state(n) for n in ("dc1", "dc2", "dc3")}, known={"dc1", "dc2"}
     )
-    assert await prune(server) == ["dc3"]
+    assert await prune(server, server) == ["dc3"]
     assert sorted(server.own) == ["dc1", "dc2"]
     server.known = {"dc1"}
     server.apply_error = ProconsulError("not leader")
-    assert await prune(server) == ["dc2"]
+    assert await prune(server, server) == ["dc2"]
     assert sorted(server.own) == ["dc1", "dc2"], "kept, tried again next time"
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,20 +13,31 @@ from typing import Any
 import pytest
 
 from proconsul.cli.federation.status import render
+from proconsul.cli.reports import decode_report
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation.gateway_banner import Banner, banner_node_at
 from proconsul.domain.federation.states import FederationState
 from proconsul.federation.status import probe as status_probe
-from proconsul.federation.status.collector import WanServer, gather
+from proconsul.federation.status.causes import Cause, Failure
+from proconsul.federation.status.collector import gather
+from proconsul.federation.status.status_report import (
+    FederationStatus,
+    ProblemRow,
+    WarningRow,
+    public_json,
+)
+from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.dialer import FederationDialer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.rpc import methods
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.client.direct_dialer import DirectDialer
-from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.rpc.dialer import Destination, Dialer, DialStage, Purpose
 from proconsul.rpc.errors import TransportError
+from proconsul.rpc.table import Method
 from proconsul.server.replication.replicator import ReplicationStatus
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority
@@ -78,27 +89,26 @@ class Looker:
             self.datacenter, "consul", DirectDialer(None), self.locator, self.connect, Metrics()
         )
 
-    def wan_servers(self) -> Sequence[WanServer]:
-        return self.members
+    async def report(self) -> FederationStatus:
+        special = {
+            "states": self.known_states,
+            "local_gateways": self.locals_,
+            "is_silent": lambda datacenter: datacenter == self.silent,
+            "join_errors": {},
+            "applicants": (),
+            "replication_token": "secret" if self.has_replication_token else "",
+        }
+        same = {name: getattr(self, name) for name in Vantage.__slots__ if name not in special}
+        report = await gather(Vantage(**same, **special), self.members, soon(50))
+        assert decode_report(public_json(report), FederationStatus) == report
+        return report
 
-    def join_error(self, datacenter: str) -> str:
-        return ""
-
-    def applicants(self) -> Sequence[str]:
-        return ()
-
-    def is_silent(self, datacenter: str) -> bool:
-        return datacenter == self.silent
-
-    def states(self) -> Sequence[FederationState]:
-        return self.known_states
-
-    def local_gateways(self) -> Sequence[CheckServiceNode]:
-        return self.locals_
-
-    async def read_in_primary(self, deadline: float) -> None:
+    async def call(self, method: Method, request: Any) -> Any:
+        if method is methods.STATUS_LEADER:
+            return await self.leader_of(request.datacenter, soon(status_probe.PROBE_S))
         if self.read_fails_with is not None:
             raise self.read_fails_with
+        return None
 
     async def leader_of(self, datacenter: str, deadline: float) -> str:
         if datacenter == self.datacenter:
@@ -130,9 +140,9 @@ class World:
     looker: Looker
 
     async def row(self, datacenter: str = "dc2") -> dict[str, Any]:
-        report = await gather(self.looker, soon(50))
+        report = await self.looker.report()
         assert list(render(report))
-        return next(r for r in report["Datacenters"] if r["Datacenter"] == datacenter)
+        return next(r for r in public_json(report)["Datacenters"] if r["Datacenter"] == datacenter)
 
 
 @asynccontextmanager
@@ -217,8 +227,12 @@ async def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthor
             for n, s in ((3, "left"), (4, "failed"))
         ]
         w.looker.members = [*w.looker.members, *gone]
-        report = await gather(w.looker, soon(50))
-        assert [row["Datacenter"] for row in report["Datacenters"]] == ["dc1", "dc2", "dc4"]
+        report = await w.looker.report()
+        assert [row["Datacenter"] for row in public_json(report)["Datacenters"]] == [
+            "dc1",
+            "dc2",
+            "dc4",
+        ]
 
 
 async def test_local_gateway_down(authority: TestAuthority) -> None:
@@ -467,7 +481,7 @@ async def test_a_gateway_that_responds_although_its_check_fails(authority: TestA
         assert row["Cause"] == "no-gateway"
         assert "answers when asked directly" in row["Reason"]
         assert "its Envoy runs, so correct its check" in row["Remedy"]
-        report = await gather(w.looker, soon(50))
+        report = await w.looker.report()
         text = "\n".join(render(report))
         assert text.count(" 0 of 1 used ") == 2
         assert text.count(" answers, but is not used ") == 2
@@ -535,13 +549,13 @@ async def test_replication_in_the_report(authority: TestAuthority) -> None:
         w.looker.replication = ReplicationStatus(
             running=True, last_success=1.0, last_error="rpc error: Permission denied", lag=2
         )
-        report = await gather(w.looker, soon(50))
-        found = report["Replication"]
+        report = await w.looker.report()
+        found = public_json(report)["Replication"]
         assert found["LastSuccess"] == "1970-01-01T00:00:01Z"
         assert found["LastFailure"] is None
         assert "replication token" in found["Remedy"]
         assert found["LagStates"] == 2
-        assert report["Healthy"] is True
+        assert public_json(report)["Healthy"] is True
 
 
 @pytest.mark.usefixtures("quick")
@@ -553,3 +567,22 @@ async def test_everything_silent_still_ends_in_time(authority: TestAuthority) ->
         row = await w.row()
         assert loop.time() - started < 30, "the probes ended it, and no later limit"
         assert row["Cause"] == "gateway-silent"
+
+
+async def test_the_json_has_only_the_keys_that_apply(authority: TestAuthority) -> None:
+    outcome = {"Address", "Reachable", "RoundTripMS"}
+    failure = {"Hop", "Part", "Cause", "Reason", "Remedy"}
+    async with world(authority, theirs=authority.server("other", "dc2")) as w:
+        row = await w.row()
+    assert row["Gateways"][0].keys() == outcome | {"Source", "LastDial", "Used", "Peer"}
+    assert row["Servers"][0].keys() == outcome | failure | {
+        "Node",
+        "Status",
+        "Gateway",
+        "Fault",
+        "NeededName",
+        "OfferedNames",
+    }
+    bare = Failure(DialStage.RPC, Cause.RPC, "")
+    assert public_json(bare.describe(WarningRow())).keys() == failure
+    assert public_json(bare.describe(ProblemRow())).keys() == failure | {"Inbound"}

@@ -365,7 +365,7 @@ def test_federation_states() -> None:
     shown = json.loads(get(api, "/v1/internal/federation-states/mesh-gateways").body)
     assert list(shown) == ["dc1", "dc2"]
     assert shown["dc1"] == []
-    assert get(api, "/v1/internal/federation-status").body == b'{"Datacenters":[]}'
+    assert json.loads(get(api, "/v1/internal/federation-status").body)["Datacenters"] == []
 
 
 def test_gzip_and_configured_headers() -> None:

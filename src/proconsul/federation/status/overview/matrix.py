@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator.types import RaftServer
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview import matrix_rows as rows
@@ -63,6 +64,18 @@ class Matrix(Struct, frozen=True):
     causes: list[RootCause]
     fingerprint: int
     """A hash of everything whose change ends a blocking query."""
+
+
+class MatrixReport(ReportRecord, frozen=True):
+    """The response of the HTTP API. `omitted` counts the datacenters above the limit."""
+
+    datacenter: str
+    primary_datacenter: str
+    state: State
+    omitted: int
+    datacenters: list[rows.Datacenter]
+    links: list[rows.Link]
+    causes: Sequence[RootCause] = ()
 
 
 def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:

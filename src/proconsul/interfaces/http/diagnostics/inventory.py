@@ -8,9 +8,6 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from functools import partial
 
-from msgspec import Struct
-from msgspec.structs import astuple
-
 from proconsul.diagnostics.inventory import certificates as expiring
 from proconsul.diagnostics.inventory.calls import calls as list_calls
 from proconsul.diagnostics.inventory.client import InventoryClient
@@ -24,7 +21,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.json_body import lists_as_rows
+from proconsul.interfaces.http.json_body import report_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.scheduler import budget_s
@@ -42,7 +39,7 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
     async with api.inventories.slot():
         inventory = await _inventory(api, req, authorizer, with_servers=False)
         report = await compute(list_calls, inventory, req.first("service"))
-    return _respond(api, req, report)
+    return api.json(req, report_as_rows(report))
 
 
 async def what_if(api: HttpApi, req: ApiRequest) -> Response:
@@ -61,7 +58,7 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
             report = await compute(predict, inventory, loss)
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
-    return _respond(api, req, report)
+    return api.json(req, report_as_rows(report))
 
 
 async def impact(api: HttpApi, req: ApiRequest) -> Response:
@@ -79,7 +76,7 @@ async def impact(api: HttpApi, req: ApiRequest) -> Response:
         silent = {to for _, to in links if inventory.datacenters.get(to) is None}
         names = {name: (await client.last_known(name)).services or () for name in silent}
         report = await compute(find_impact, inventory, links, names)
-    return _respond(api, req, report)
+    return api.json(req, report_as_rows(report))
 
 
 async def certificates(api: HttpApi, req: ApiRequest) -> Response:
@@ -92,7 +89,7 @@ async def certificates(api: HttpApi, req: ApiRequest) -> Response:
         client.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
     report = await compute(expiring.report, found, primary, client.gaps, datetime.now(UTC))
-    return _respond(api, req, report)
+    return api.json(req, report_as_rows(report))
 
 
 async def _inventory(
@@ -108,9 +105,3 @@ async def _inventory(
     primary = api.agent.settings.identity.primary_datacenter
     default_allows = api.agent.core.acl.settings.allows_calls_by_default
     return Inventory(datacenters, primary, authorizer, default_allows, client.gaps, budget_s.get())
-
-
-def _respond(api: HttpApi, req: ApiRequest, report: Struct) -> Response:
-    """Returns a report as JSON. Its lists may be long."""
-    fields = zip(report.__struct_encode_fields__, astuple(report), strict=True)
-    return api.json(req, lists_as_rows(dict(fields)))

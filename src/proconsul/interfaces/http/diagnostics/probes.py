@@ -5,7 +5,7 @@ from __future__ import annotations
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.json_body import Rows, report_as_rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -17,19 +17,14 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     wait_ns, seen_index = wait_options(req)
     token = await _operator_token(api, req)
     await load("proconsul.federation.status.overview.viewers")
+    from proconsul.federation.status.overview.matrix import MatrixReport
+
     with api.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, req)  # it may have lost its permissions during the wait
-    tree = {
-        "Datacenter": api.config.datacenter,
-        "PrimaryDatacenter": found.primary,
-        "State": found.state,
-        "Omitted": viewer.matrix.omitted,
-        "Datacenters": Rows(found.datacenters),
-        "Links": Rows(found.links),
-        "Causes": Rows(found.causes),
-    }
-    return api.json(req, tree, b"X-Consul-Index: %d\r\n" % index)
+    head = api.config.datacenter, found.primary, found.state, viewer.matrix.omitted
+    report = MatrixReport(*head, found.datacenters, found.links, found.causes)
+    return api.json(req, report_as_rows(report), b"X-Consul-Index: %d\r\n" % index)
 
 
 async def servers(api: HttpApi, req: ApiRequest) -> Response:

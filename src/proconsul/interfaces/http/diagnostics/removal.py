@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from msgspec import to_builtins
+from msgspec.structs import asdict
 
 from proconsul.diagnostics.inventory.client import InventoryClient
-from proconsul.diagnostics.inventory.references import references_to
+from proconsul.diagnostics.inventory.references import RemovalReport, references_to
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -31,5 +31,4 @@ async def remove(api: HttpApi, req: ApiRequest) -> Response:
     client, deleted = InventoryClient(api.agent.rpc, request.token), set(removal.tokens)
     found = [] if request.undo else await references_to(client, target)
     references = [row for row in found if row.name not in deleted]
-    search = {"References": references, "Gaps": client.gaps}
-    return api.json(req, to_builtins(removal) | to_builtins(search))
+    return api.json(req, RemovalReport(**asdict(removal), references=references, gaps=client.gaps))

@@ -1,0 +1,169 @@
+"""Makes this server's report on the federation, and dials back for the reports of other servers.
+
+`collector` makes the probes. It is loaded with the first request, since it costs memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from proconsul.cluster.server_members import server_of
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.error_decoder import GossipEncryptionError, is_error
+from proconsul.domain.errors import ForeignPrimaryError
+from proconsul.domain.federation.states import DialBackRequest
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.primary.following import RETRY_S, problems
+from proconsul.federation.primary.promotion.endpoints import primary_status
+from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
+from proconsul.federation.status.status_report import FederationStatus, ReplicationProblem
+from proconsul.federation.status.vantage import Vantage, WanServer
+from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
+from proconsul.federation.transport.gateway_federation import Federation
+from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.workers import load
+from proconsul.server.context import ServerContext
+from proconsul.server.network import ServerNetwork
+from proconsul.server.replication.fingerprint import gather_in_order
+from proconsul.server.replication.replicator import Replicator, remedy_for
+from proconsul.server.routes import ServerRoutes
+from proconsul.util.defaults import STATUS_S
+from proconsul.util.errors import ProconsulError
+
+DIAL_BACK_FRESH_S = 1.0
+
+
+class StatusReporter:
+    """`replicators()` returns the loops of replication by kind. They are created after the reporter."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        network: ServerNetwork,
+        routes: ServerRoutes,
+        tls: TlsContexts | None,
+        federation: Federation | None,
+        publisher: FederationStateAntiEntropy,
+        replicators: Callable[[], Mapping[str, Replicator]],
+    ) -> None:
+        self._context, self._network, self._routes = context, network, routes
+        self._federation, self._publisher, self._replicators = federation, publisher, replicators
+        # It has its own counters, so that a diagnosis does not change the metrics.
+        self._connect = GatewayConnect(tls, GatewayTraffic()) if federation and tls else None
+        self._dial_backs: dict[tuple[str, str], SingleFlight[str]] = {}
+        self._shared = SingleFlight.of_task(
+            "federation-status", self.probe, context.spawn, fresh_s=0.0
+        )
+
+    async def report(self, token: str) -> FederationStatus:
+        """Returns the whole report within `STATUS_S`. A follower asks the leader with the caller's `token`.
+
+        Concurrent callers share the probes. Each probe is a connection, and other servers accept only 100
+        from a gateway, including those that the federation needs.
+        """
+        report: FederationStatus
+        report, found = await gather_in_order(self._shared, self._replication_problems(token))
+        if report.replication:
+            replication = replace(report.replication, problems=found)
+            report = replace(report, replication=replication, healthy=report.healthy and not found)
+        return replace(report, promotion=primary_status(self._context))
+
+    async def probe(self, *, is_quiet: bool = False) -> FederationStatus:
+        """Probes all datacenters. Quiet probes change no routes and log nothing, so they can be repeated."""
+        deadline = asyncio.get_running_loop().time() + STATUS_S
+        await load("proconsul.federation.status.collector")
+        from proconsul.federation.status.collector import gather
+
+        return await gather(self._vantage(is_quiet=is_quiet), list(self._servers()), deadline)
+
+    async def dial_back(self, request: DialBackRequest, _call: Call) -> str:
+        """Returns the cause for which our gateways do not lead to the requesting server, or "".
+
+        Callers need no token. Only members of the WAN pool are dialled, each at most once a second.
+        """
+        await load("proconsul.federation.status.collector")
+        from proconsul.federation.status.causes import Cause
+        from proconsul.federation.status.collector import dial_back
+
+        datacenter, node = key = request.source_datacenter, request.source_node
+        wan, federation = self._network.gossip.wan, self._federation
+        join_error = federation.join_errors.get(datacenter, "") if federation else ""
+        if is_error(join_error, GossipEncryptionError):
+            return Cause.GOSSIP_KEY.value
+        if wan is None or wan.member(f"{node}.{datacenter}") is None:
+            return Cause.UNKNOWN_DATACENTER.value
+        if key not in self._dial_backs:
+            known, spawn = self._dial_backs.items(), self._context.spawn
+            self._dial_backs = {(dc, n): work for (dc, n), work in known if wan.member(f"{n}.{dc}")}
+            self._dial_backs[key] = SingleFlight.of_task(
+                "dial-back", lambda: dial_back(self._vantage(), *key), spawn, DIAL_BACK_FRESH_S
+            )
+        return await self._dial_backs[key]
+
+    def _vantage(self, *, is_quiet: bool = False) -> Vantage:
+        context, federation = self._context, self._federation
+        identity, replicator = context.config.identity, self._replicators()["federation-states"]
+        dialer = federation.dialer.for_probes() if federation and is_quiet else self._network.dialer
+        return Vantage(
+            node=identity.node_name,
+            datacenter=identity.datacenter,
+            primary_datacenter=identity.primary_datacenter,
+            domain=identity.domain,
+            is_leader=context.is_leader,
+            has_managed_ca=context.config.agent_ca.enabled,
+            states=context.store.federation.all().value,
+            local_gateways=context.store.catalog.mesh_gateways().value,
+            call=context.call,
+            dialer=dialer,
+            locator=federation.locator if federation else None,
+            connect=self._connect,
+            is_silent=lambda datacenter: self._routes.outages.error(datacenter) is not None,
+            join_errors=federation.join_errors if federation else {},
+            applicants=federation.applicants() if federation else (),
+            replication=None if identity.is_primary else replicator.status,
+            replication_token=context.config.replication_token(),
+            publishing_error=self._publisher.last_error,
+        )
+
+    def _servers(self) -> Iterator[WanServer]:
+        """Yields the servers of all datacenters, those of this one with their addresses in the LAN."""
+        lan, wan = self._network.gossip.lan, self._network.gossip.wan
+        for member in (*lan.members(), *(wan.members() if wan is not None else ())):
+            meta = server_of(member)
+            if meta and (meta.datacenter == self._context.datacenter) == (meta.name == meta.node):
+                status, reports = member.status.name.lower(), meta.has(Capability.REPORTS)
+                yield WanServer(meta.node, meta.datacenter, meta.address, status, reports)
+
+    async def _replication_problems(self, token: str) -> list[ReplicationProblem] | None:
+        """Returns None in the primary, and if the leader runs Consul and cannot report."""
+        context, leader, router = self._context, self._routes.leader(), self._network.router
+        meta = router.server_at(context.datacenter, leader.address) if leader else None
+        if context.config.identity.is_primary or (meta and not meta.has(Capability.REPORTS)):
+            return None
+        loops = self._replicators()
+        if context.is_leader:
+            return _by_reason(await problems(context, loops))
+        request = DCSpecificRequest(datacenter=context.datacenter, token=token)
+        try:
+            async with asyncio.timeout(2 * RETRY_S):
+                reasons = await context.call(methods.INTERNAL_REPLICATION_PROBLEMS, request)
+        except (ProconsulError, TimeoutError) as error:
+            reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
+            return [ReplicationProblem(sorted(loops), reason, "run this on the leader")]
+        return _by_reason(reasons)
+
+
+def _by_reason(reasons: Mapping[str, str]) -> list[ReplicationProblem]:
+    """Returns one row for each distinct reason, given the reason of each kind."""
+    kinds: dict[str, list[str]] = {}
+    # Other errors, such as an unknown token, are only consequences of a foreign primary.
+    foreign = next((text for text in reasons.values() if is_error(text, ForeignPrimaryError)), "")
+    for kind in sorted(reasons):
+        kinds.setdefault(foreign or reasons[kind], []).append(kind)
+    return [ReplicationProblem(names, text, remedy_for(text)) for text, names in kinds.items()]

@@ -1,0 +1,138 @@
+"""The response of `GET /v1/internal/federation-status`, which `federation status` decodes.
+
+It extends the probes of `reports` by details that agents do not need for the matrix. Times are in RFC 3339.
+The command and the agent may differ in version, so a new field needs a default.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Struct
+
+from proconsul.domain.base import ReportRecord
+from proconsul.domain.enrolment.held_certificates import CertificateRow
+from proconsul.domain.federation.promotion import PrimaryStatus
+from proconsul.federation.status.reports import (
+    DatacenterProbe,
+    GatewayProbe,
+    Probe,
+    ServerProbe,
+    Status,
+)
+
+_FIRST = ("datacenter", "node", "address")
+_OPTIONAL = frozenset({*Probe.__struct_fields__, "gateway_of", "remote_gateways"})
+
+
+class WarningRow(Probe, frozen=True):
+    """A failure that calls get around: some gateways of a datacenter cannot be reached."""
+
+    gateway_of: str = ""
+    """Here and below, the datacenter of the faulty gateway, for causes that occur at either end."""
+
+
+class ProblemRow(WarningRow, frozen=True):
+    """A failure that stops calls although the datacenter is reachable."""
+
+
+class MemberRow(ServerProbe, frozen=True):
+    gateway_of: str = ""
+    status: str = ""
+    """The server's status in Serf."""
+
+
+class GatewayRow(GatewayProbe, frozen=True):
+    gateway_of: str = ""
+    last_dial: str = ""
+    """How the last connection for calls ended: ok, failed or none."""
+    used: bool = True
+    """False if no gateway is healthy and registered. The rows are then the last registered ones."""
+
+
+class UnusableGateway(ReportRecord, frozen=True):
+    address: str
+    reason: str
+
+
+class StateSummary(ReportRecord, frozen=True):
+    gateways: int
+    usable_gateways: int
+    modify_index: int
+    primary_modify_index: int
+
+
+class DatacenterRow(DatacenterProbe, frozen=True):
+    servers: tuple[MemberRow, ...] = ()
+    gateways: tuple[GatewayRow, ...] = ()
+    problems: tuple[ProblemRow, ...] = ()
+    warnings: tuple[WarningRow, ...] = ()
+    gateway_of: str = ""
+    primary: bool = False
+    local: bool = False
+    leader: str = ""
+    alive_servers: int = 0
+    failed_servers: int = 0
+    federation_state: StateSummary | None = None
+    unusable_gateways: tuple[UnusableGateway, ...] = ()
+    cut_by: tuple[str, ...] = ()
+    """The faults that stop calls from or to the datacenter."""
+
+
+class ReplicationProblem(ReportRecord, frozen=True):
+    kinds: list[str]
+    reason: str
+    remedy: str
+
+
+class ReplicationRow(ReportRecord, frozen=True):
+    """The replication of federation states, which runs only on the leader."""
+
+    running: bool
+    last_success: str | None
+    last_failure: str | None
+    last_error: str
+    remedy: str
+    failures_in_a_row: int
+    remote_index: int
+    lag_states: int
+    lag_indexes: int
+    problems: list[ReplicationProblem] | None = None
+    """The leader's problems with all kinds of data; None if it runs Consul."""
+
+
+class FederationStatus(Status, frozen=True):
+    datacenters: tuple[DatacenterRow, ...]
+    datacenter: str
+    leader: bool
+    healthy: bool
+    """True if every datacenter is reachable without problems, and replication has none."""
+    route: str
+    replication: ReplicationRow | None = None
+    """None in the primary."""
+    promotion: PrimaryStatus | None = None
+    certificates: tuple[CertificateRow, ...] = ()
+
+
+def public_json(value: object) -> Any:
+    """Returns a report or a part of it for the JSON encoder. A probe lacks the keys that do not apply."""
+    if isinstance(value, tuple | list):
+        return [public_json(item) for item in value]
+    if not isinstance(value, Struct):
+        return value
+    optional = _OPTIONAL - _required(value) if isinstance(value, Probe) else ()
+    names = zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
+    return {
+        key: public_json(item)
+        for name, key in sorted(names, key=lambda pair: pair[0] not in _FIRST)
+        if (item := getattr(value, name)) or name not in optional
+    }
+
+
+def _required(probe: Probe) -> set[str]:
+    """Returns the fields that the JSON has even if they are empty."""
+    by_type: dict[type[Probe], set[str]] = {WarningRow: set(), ProblemRow: {"inbound"}}
+    required = by_type.get(type(probe), {"reachable", "round_trip_ms"})
+    if probe.cause:
+        required |= {"reason", "remedy"}
+    return required | {"offered_names"} if probe.needed_name else required

@@ -1,0 +1,57 @@
+"""What one server knows about the federation when it begins a report, and how it reaches the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.federation.states import FederationState
+from proconsul.federation.transport.dialer import TlsConnect
+from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.dialer import Dialer
+from proconsul.server.replication.replicator import ReplicationStatus
+
+
+class WanServer(Struct, frozen=True):
+    """A server in the WAN pool. `status` is Serf's: alive, failed, leaving or left."""
+
+    node: str
+    datacenter: str
+    address: tuple[str, int]
+    status: str
+    is_proconsul: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Vantage:
+    """The vantage point of a report. Without mesh gateways, `locator` and `connect` are None."""
+
+    node: str
+    datacenter: str
+    primary_datacenter: str
+    domain: str
+    is_leader: bool
+    has_managed_ca: bool
+    states: Sequence[FederationState]
+    local_gateways: Sequence[CheckServiceNode]
+    call: RpcCaller
+    dialer: Dialer
+    """Connects in the same way as for every call."""
+    locator: GatewayLocator | None
+    connect: TlsConnect | None
+    """Connects through one gateway."""
+    is_silent: Callable[[str], bool]
+    """Returns True if calls to a datacenter are not sent, because it did not answer earlier ones."""
+    join_errors: Mapping[str, str]
+    """Why this server cannot join a datacenter in the WAN pool."""
+    applicants: Sequence[str]
+    """The datacenters that have lately tried to join the WAN pool through this server."""
+    replication: ReplicationStatus | None
+    """None in the primary datacenter."""
+    replication_token: str = field(repr=False)
+    publishing_error: str
+    """The primary's last error when we published our gateways there; "" if it accepted them."""
