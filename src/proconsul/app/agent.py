@@ -68,15 +68,7 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
     if (heap := memory.system_heap()) is not None:
         heap.share()
     try:
-        logs.setup(
-            config.log.level,
-            as_json=config.log.json,
-            file=config.log.file,
-            rotate_bytes=config.log.rotate_bytes,
-            rotate_duration_s=config.log.rotate_duration_s,
-            rotate_max_files=config.log.rotate_max_files,
-            syslog=config.log.syslog_facility if config.log.enable_syslog else "",
-        )
+        logs.setup(config.log)
         if config.log.file or config.log.enable_syslog:
             _log_warnings(warnings)
         allow_open_files(AGENT_FILES)

@@ -16,11 +16,11 @@ _INTENTION_POLICY = one_of(
 class AclTokens(SettingGroup, frozen=True):
     """The tokens in files. Read the current ones from `agent.tokens`, because the API can change them."""
 
-    block = Block("acl.tokens.{}", debug="ACL{}Token", reloadable=True)
+    block = Block("acl.tokens.{}", debug="ACL{}Token", reloadable=True, secret=True)
 
-    default: Annotated[str, Setting(deprecated="acl_token", debug="ACLToken", secret=True)] = ""
+    default: Annotated[str, Setting(deprecated="acl_token", debug="ACLToken")] = ""
     """The token for requests that have none. Without it, they use the anonymous token."""
-    agent: Annotated[str, Setting(deprecated="acl_agent_token", secret=True)] = ""
+    agent: Annotated[str, Setting(deprecated="acl_agent_token")] = ""
     """The token with which the agent updates its node in the catalog. It needs `node:write` on the node.
     Default: the default token."""
     agent_master: Annotated[
@@ -29,7 +29,6 @@ class AclTokens(SettingGroup, frozen=True):
             "acl.tokens.agent_recovery",
             alias="acl.tokens.agent_master",
             deprecated="acl_agent_master_token",
-            secret=True,
         ),
     ] = ""
     """A secret that this agent accepts without asking a server, for `agent:write` on itself and
@@ -40,19 +39,18 @@ class AclTokens(SettingGroup, frozen=True):
             "acl.tokens.initial_management",
             alias="acl.tokens.master",
             deprecated="acl_master_token",
-            secret=True,
         ),
     ] = ""
     """On the primary's servers: the secret of a management token that the leader creates, in place of `acl
     bootstrap`. A new value needs a restart."""
-    replication: Annotated[str, Setting(deprecated="acl_replication_token", secret=True)] = ""
+    replication: Annotated[str, Setting(deprecated="acl_replication_token")] = ""
     """On servers: the token with which a secondary [copies data from the
     primary](../how-to/federation.md#tokens-and-settings-that-all-datacenters-share)."""
-    dns: Annotated[str, Setting(debug="", secret=True)] = ""
+    dns: Annotated[str, Setting(debug="")] = ""
     """The token for DNS questions. It needs to read the nodes, services and queries that are asked for.
     Default: the default token."""
     registration: Annotated[
-        str, Setting("acl.tokens.config_file_service_registration", debug="", secret=True)
+        str, Setting("acl.tokens.config_file_service_registration", debug="")
     ] = ""
     """The token for services and checks in files that have no `token`. Default: the default token."""
 

@@ -18,6 +18,7 @@ from functools import cache
 from typing import Annotated, Any, ClassVar, NamedTuple, TypeVar, get_args, get_origin
 
 from msgspec import Struct
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.settings.rules import Rule
@@ -30,10 +31,12 @@ class Block(NamedTuple):
     key: str = "{}"
     debug: str = "{}"
     reloadable: bool = False
+    rule: Rule | None = None
+    secret: bool = False
 
 
 class Setting(Struct, frozen=True, eq=False):
-    """The options of one field. For `key`, `debug` and `reloadable`, None means those of the block."""
+    """The options of one field. Those that are left out come from the block, if it has them."""
 
     key: str | None = None
     """The dotted key in files."""
@@ -126,7 +129,7 @@ def _declaration(group: type[SettingGroup], name: str, hint: Any) -> Declaration
         tuple(filter(None, (key, options.alias, options.deprecated))),
         (block.debug if options.debug is None else options.debug).format(go_name(stem)),
         block.reloadable if options.reloadable is None else options.reloadable,
-        options,
+        replace(options, rule=options.rule or block.rule, secret=options.secret or block.secret),
     )
 
 

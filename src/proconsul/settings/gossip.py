@@ -73,38 +73,38 @@ class WanJoin(SettingGroup, frozen=True):
 
 
 class LanTuning(SettingGroup, frozen=True):
-    block = Block("gossip_lan.{}", debug="GossipLAN{}")
+    block = Block("gossip_lan.{}", debug="GossipLAN{}", rule=POSITIVE)
 
-    gossip_interval_s: Annotated[float, Setting(rule=POSITIVE, dev=0.1)] = 0.2
+    gossip_interval_s: Annotated[float, Setting(dev=0.1)] = 0.2
     """How often waiting messages are sent."""
-    gossip_nodes: Annotated[int, Setting(rule=POSITIVE)] = 3
+    gossip_nodes: int = 3
     """To how many random members they are sent each time."""
-    retransmit_mult: Annotated[int, Setting(rule=POSITIVE)] = 4
+    retransmit_mult: int = 4
     """A message is sent this many times the logarithm of the pool's size."""
-    probe_interval_s: Annotated[float, Setting(rule=POSITIVE, dev=0.1)] = 1.0
+    probe_interval_s: Annotated[float, Setting(dev=0.1)] = 1.0
     """How often the agent probes one other member."""
-    probe_timeout_s: Annotated[float, Setting(rule=POSITIVE, dev=0.1)] = 0.5
+    probe_timeout_s: Annotated[float, Setting(dev=0.1)] = 0.5
     """How long it waits for the acknowledgement before it asks others to probe. Keep it above the usual round
     trip."""
-    suspicion_mult: Annotated[int, Setting(rule=POSITIVE, dev=3)] = 4
+    suspicion_mult: Annotated[int, Setting(dev=3)] = 4
     """A suspected member has this many probe intervals, times the logarithm of the pool's size, to refute the
     suspicion."""
 
 
 class WanTuning(SettingGroup, frozen=True):
-    block = Block("gossip_wan.{}", debug="GossipWAN{}")
+    block = Block("gossip_wan.{}", debug="GossipWAN{}", rule=POSITIVE)
 
-    gossip_interval_s: Annotated[float, Setting(rule=POSITIVE, dev=0.1)] = 0.5
+    gossip_interval_s: Annotated[float, Setting(dev=0.1)] = 0.5
     """How often waiting messages are sent."""
-    gossip_nodes: Annotated[int, Setting(rule=POSITIVE)] = 3
+    gossip_nodes: int = 3
     """To how many random servers they are sent each time."""
-    retransmit_mult: Annotated[int, Setting(rule=POSITIVE)] = 4
+    retransmit_mult: int = 4
     """As in `gossip_lan`."""
-    probe_interval_s: Annotated[float, Setting(rule=POSITIVE, dev=0.1)] = 5.0
+    probe_interval_s: Annotated[float, Setting(dev=0.1)] = 5.0
     """How often the server probes one other server."""
-    probe_timeout_s: Annotated[float, Setting(rule=POSITIVE, dev=0.1)] = 3.0
+    probe_timeout_s: Annotated[float, Setting(dev=0.1)] = 3.0
     """How long it waits for the acknowledgement. Keep it above the round trip to the farthest datacenter."""
-    suspicion_mult: Annotated[int, Setting(rule=POSITIVE, dev=3)] = 6
+    suspicion_mult: Annotated[int, Setting(dev=3)] = 6
     """As in `gossip_lan`."""
 
 

@@ -24,33 +24,33 @@ def _port(key: str, port: int) -> int:
 class Ports(SettingGroup, frozen=True):
     """The port of each listener. -1 means disabled."""
 
-    block = Block("ports.{}", debug="{}Port")
+    block = Block("ports.{}", debug="{}Port", rule=_port)
 
-    http: Annotated[int, Setting(rule=_port)] = HTTP_PORT
+    http: int = HTTP_PORT
     """The HTTP API and the console."""
-    https: Annotated[int, Setting(rule=_port)] = -1
+    https: int = -1
     """The same with TLS. It needs a certificate, and is usually 8501."""
-    grpc: Annotated[int, Setting(rule=_port, dev=GRPC_PORT)] = -1
+    grpc: Annotated[int, Setting(dev=GRPC_PORT)] = -1
     """xDS for Envoy, usually 8502. It has no TLS, except in [files for Consul before
     1.14](../how-to/operating.md#of-the-https-and-grpc-ports)."""
-    grpc_tls: Annotated[int, Setting(rule=_port)] = -1
+    grpc_tls: int = -1
     """xDS with TLS. It needs a certificate. Default: 8503 on a server with a certificate and without `grpc`,
     otherwise closed."""
-    dns: Annotated[int, Setting(rule=_port)] = 8600
+    dns: int = 8600
     """DNS, over UDP and TCP."""
-    server: Annotated[int, Setting(rule=_port)] = 8300
+    server: int = 8300
     """RPC and Raft, on servers."""
-    serf_lan: Annotated[int, Setting(rule=_port, debug="SerfPortLAN")] = 8301
+    serf_lan: Annotated[int, Setting(debug="SerfPortLAN")] = 8301
     """Gossip within the datacenter."""
-    serf_wan: Annotated[int, Setting(rule=_port, debug="SerfPortWAN")] = 8302
+    serf_wan: Annotated[int, Setting(debug="SerfPortWAN")] = 8302
     """Gossip among the servers of all datacenters."""
-    sidecar_min_port: Annotated[int, Setting(rule=_port, debug="Connect{}")] = 21000
+    sidecar_min_port: Annotated[int, Setting(debug="Connect{}")] = 21000
     """The first port for sidecars that name none. 0 for both ends turns the assignment off."""
-    sidecar_max_port: Annotated[int, Setting(rule=_port, debug="Connect{}")] = 21255
+    sidecar_max_port: Annotated[int, Setting(debug="Connect{}")] = 21255
     """The last port for sidecars."""
-    expose_min_port: Annotated[int, Setting(rule=_port, debug="{}")] = 21500
+    expose_min_port: Annotated[int, Setting(debug="{}")] = 21500
     """The first port for checks that a sidecar exposes."""
-    expose_max_port: Annotated[int, Setting(rule=_port, debug="{}")] = 21755
+    expose_max_port: Annotated[int, Setting(debug="{}")] = 21755
     """The last port for exposed checks."""
 
     @property

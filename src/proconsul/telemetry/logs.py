@@ -17,6 +17,7 @@ from typing import TextIO
 
 from typing_extensions import override
 
+from proconsul.settings.telemetry import Logging
 from proconsul.telemetry.log_outputs import LogFile, Syslog
 from proconsul.util.throttle import Throttle
 
@@ -181,35 +182,22 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(entry)
 
 
-def setup(
-    level: str,
-    *,
-    as_json: bool = False,
-    file: str = "",
-    rotate_bytes: int = 0,
-    rotate_duration_s: float = 0.0,
-    rotate_max_files: int = 0,
-    syslog: str = "",
-    stream: TextIO | None = None,
-) -> None:
-    """Writes the lines of all `proconsul` loggers from `level` on to `stream`, `file` and syslog.
-
-    `syslog` is a facility, or "" for none. Raises `ConfigError`.
-    """
+def setup(settings: Logging, stream: TextIO | None = None) -> None:
+    """Writes the lines of all `proconsul` loggers to `stream`, a file and syslog. Raises `ConfigError`."""
     logging.addLevelName(TRACE, "TRACE")
-    formatter = JsonFormatter() if as_json else TextFormatter()
+    formatter = JsonFormatter() if settings.json else TextFormatter()
     handlers: list[logging.Handler] = [logging.StreamHandler(stream or sys.stdout)]
-    if file:
+    if settings.file:
         handlers.append(
             LogFile(
-                file,
-                bytes_max=rotate_bytes,
-                age_s_max=rotate_duration_s or FILE_AGE_S,
-                archives_max=rotate_max_files,
+                settings.file,
+                bytes_max=settings.rotate_bytes,
+                age_s_max=settings.rotate_duration_s or FILE_AGE_S,
+                archives_max=settings.rotate_max_files,
             )
         )
-    if syslog:
-        handlers.append(Syslog(syslog))
+    if settings.enable_syslog:
+        handlers.append(Syslog(settings.syslog_facility))
     root = logging.getLogger("proconsul")
     for old in root.handlers[:]:
         if old not in _monitors:
@@ -222,7 +210,7 @@ def setup(
         handler.addFilter(_rate_limit)
         root.addHandler(handler)
     root.propagate = False
-    set_level(level)
+    set_level(settings.level)
 
 
 def set_level(level: str) -> None:

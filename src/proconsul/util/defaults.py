@@ -19,7 +19,6 @@ HTTP_PORT = 8500
 GRPC_PORT = 8502
 """Agents open it by default only with `-dev`."""
 
-
 STATUS_S = 8.0
 """The time limit of a whole report about the federation."""
 

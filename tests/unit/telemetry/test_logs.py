@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import log_outputs, logs
 from proconsul.util.errors import ConfigError
 
@@ -27,7 +28,7 @@ def _restored() -> Iterator[None]:
 
 def _log(*, as_json: bool = False) -> str:
     out = io.StringIO()
-    logs.setup("info", as_json=as_json, stream=out)
+    logs.setup(Logging("info", json=as_json), stream=out)
     logging.getLogger("proconsul.serf.lan").warning("name=%s", "a\nb\x1b[0m\u2028\ud800é")
     logging.getLogger("proconsul.agent").info("hello")
     logging.getLogger("proconsul.agent").debug("not shown")
@@ -44,7 +45,7 @@ def test_text_is_consuls_layout_and_one_line_each() -> None:
 
 def test_subsystems_have_consuls_names() -> None:
     out = io.StringIO()
-    logs.setup("info", stream=out)
+    logs.setup(Logging("info"), stream=out)
     logging.getLogger("proconsul.agent.manager").info("hello")
     assert " agent.manager: hello" in out.getvalue()
 
@@ -64,7 +65,7 @@ def test_json_has_hclogs_keys() -> None:
 @pytest.mark.parametrize("as_json", [False, True])
 def test_exceptions_are_shown(as_json: bool) -> None:
     out = io.StringIO()
-    logs.setup("trace", as_json=as_json, stream=out)
+    logs.setup(Logging("trace", json=as_json), stream=out)
     try:
         raise ValueError("why")
     except ValueError:
@@ -76,7 +77,7 @@ def test_exceptions_are_shown(as_json: bool) -> None:
 
 def test_an_error_without_a_text_is_reported_by_its_kind() -> None:
     out = io.StringIO()
-    logs.setup("info", as_json=False, stream=out)
+    logs.setup(Logging("info", json=False), stream=out)
     log = logging.getLogger("proconsul.dns")
     for error in (TimeoutError(), EOFError(), OSError("no route")):
         log.error("recursor=%s error=%s", "192.0.2.1", error)
@@ -101,7 +102,7 @@ def _files(directory: Path) -> list[str]:
 def test_log_files_have_consuls_names(
     tmp_path: Path, log_file: str, first: list[str], rotated: list[str]
 ) -> None:
-    logs.setup("info", file=f"{tmp_path}/{log_file}", rotate_bytes=10)
+    logs.setup(Logging("info", file=f"{tmp_path}/{log_file}", rotate_bytes=10))
     log = logging.getLogger("proconsul.x")
     log.info("one")
     assert _files(tmp_path) == first
@@ -115,7 +116,9 @@ def test_only_the_newest_log_files_are_kept(
     tmp_path: Path, log_file: str, files_max: int, kept: int
 ) -> None:
     (tmp_path / "a-notes.log").touch()
-    logs.setup("debug", file=f"{tmp_path}/{log_file}", rotate_bytes=10, rotate_max_files=files_max)
+    logs.setup(
+        Logging("debug", file=f"{tmp_path}/{log_file}", rotate_bytes=10, rotate_max_files=files_max)
+    )
     for number in range(10):
         logging.getLogger("proconsul.x").debug("line %d", number)
     files = [path for path in tmp_path.iterdir() if path.name != "a-notes.log"]
@@ -129,7 +132,7 @@ def test_only_the_newest_log_files_are_kept(
 def test_log_files_rotate_by_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [100.0]
     monkeypatch.setattr(log_outputs.time, "monotonic", lambda: clock[0])
-    logs.setup("info", file=str(tmp_path / "a.log"), rotate_duration_s=3600.0)
+    logs.setup(Logging("info", file=str(tmp_path / "a.log"), rotate_duration_s=3600.0))
     log = logging.getLogger("proconsul.x")
     log.info("one")
     clock[0] += 3599
@@ -143,7 +146,7 @@ def test_log_files_rotate_by_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 def test_a_restarted_agent_goes_on_in_its_log_file(tmp_path: Path) -> None:
     for word in ("one", "two"):
-        logs.setup("info", file=str(tmp_path / "a.log"))
+        logs.setup(Logging("info", file=str(tmp_path / "a.log")))
         logging.getLogger("proconsul.x").info(word)
     assert (tmp_path / "a.log").read_text().count("\n") == 2
 
@@ -161,7 +164,7 @@ def test_syslog_gets_every_line_with_its_severity_also_after_a_restart_of_syslog
         return listener
 
     monkeypatch.setattr(logs, "Syslog", lambda facility: log_outputs.Syslog(facility, path))
-    logs.setup("info", syslog="LOCAL0")
+    logs.setup(Logging("info", enable_syslog=True, syslog_facility="LOCAL0"))
     log = logging.getLogger("proconsul.x")
     log.info("nobody listens, and nothing happens")
     with listen() as syslog:
@@ -179,7 +182,7 @@ def test_one_place_writes_few_lines_however_different_they_are(
     clock = [100.0]
     monkeypatch.setattr(logs.time, "monotonic", lambda: clock[0])
     out = io.StringIO()
-    logs.setup("INFO", stream=out)
+    logs.setup(Logging("INFO"), stream=out)
     log = logging.getLogger("proconsul.test")
     for at in range(300):
         if at == 299:
@@ -195,7 +198,7 @@ def test_a_repeated_complaint_is_counted(monkeypatch: pytest.MonkeyPatch) -> Non
     clock = [100.0]
     monkeypatch.setattr(logs.time, "monotonic", lambda: clock[0])
     out = io.StringIO()
-    logs.setup("INFO", stream=out)
+    logs.setup(Logging("INFO"), stream=out)
     log = logging.getLogger("proconsul.test")
 
     def complain(host: str, port: int) -> None:
@@ -216,7 +219,7 @@ def test_a_repeated_complaint_is_counted(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_a_long_message_is_cut() -> None:
     out = io.StringIO()
-    logs.setup("INFO", stream=out)
+    logs.setup(Logging("INFO"), stream=out)
     logging.getLogger("proconsul.test").warning("%s", "x" * 1_000_000)
     assert len(out.getvalue()) < 2 * logs.LINE_CHARS_MAX
     assert out.getvalue().endswith("... (1000000 characters)\n")
@@ -226,4 +229,4 @@ def test_a_log_file_that_cannot_be_written_is_named_with_its_setting(tmp_path: P
     with pytest.raises(
         ConfigError, match=r"log_file: cannot write .*/missing/a\.log: No such file"
     ):
-        logs.setup("info", file=str(tmp_path / "missing" / "a.log"))
+        logs.setup(Logging("info", file=str(tmp_path / "missing" / "a.log")))

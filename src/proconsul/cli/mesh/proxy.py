@@ -27,6 +27,7 @@ from proconsul.cli.mesh.proxy_lookup import SIDECAR_KIND, proxy_flags, registrat
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.types import TRANSPARENT
+from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port
 
@@ -90,7 +91,7 @@ def _run(flags: Parsed) -> int:
     is_registered = flags["proxy-id"] or flags["sidecar-for"]
     config = _from_agent(flags, client) if is_registered else _from_flags(flags)
     _announce(config)
-    logs.setup(flags["log-level"], as_json=flags["log-json"])
+    logs.setup(Logging(flags["log-level"], json=flags["log-json"]))
     with (
         error_prefix("==> Failed running proxy", CommandError, OSError),
         contextlib.suppress(asyncio.CancelledError),
