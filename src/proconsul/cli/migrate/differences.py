@@ -118,10 +118,10 @@ DIFFERENCES = (
         d.checks_where(lambda check: check.type == "docker"),
     ),
     Difference("A watch runs its handler only if something is new", d.setting("watches")),
-    Difference("The web interface is our own", d.setting("ui_config.enabled", "enable_ui")),
+    Difference("The web interface is our own", d.setting("ui_config.enabled", "ui.enabled")),
     Difference(
         "Writes from web pages of another origin get 403",
-        d.setting("ui_config.enabled", "enable_ui"),
+        d.setting("ui_config.enabled", "ui.enabled"),
     ),
     Difference(
         "The metrics proxy forwards no header of the client",
@@ -154,9 +154,7 @@ DIFFERENCES = (
     Difference("A host name stands for all its addresses", d.hosts_of_gateways),
     Difference(
         "Proxies use the protocol of their config entries",
-        d.setting(
-            "enable_central_service_config", "central_service_config", lambda is_on: not is_on
-        ),
+        d.setting("enable_central_service_config", is_affected=lambda is_on: not is_on),
     ),
     Difference(
         "A route with an invalid regular expression is left out and logged",
@@ -172,7 +170,7 @@ DIFFERENCES = (
         d.services_where(lambda row: row.proxy.expose.checks),
     ),
     Difference("The audit log has one line per request", d.setting("audit", "audit.sinks")),
-    Difference("An agent starts without syslog", d.setting("enable_syslog", "log.syslog_facility")),
+    Difference("An agent starts without syslog", d.setting("enable_syslog", "log.enable_syslog")),
     Difference("Metrics have Consul's names if they measure the same", _METRICS_SINKS),
     Difference("Profiles show Python's tasks in place of goroutines", d.setting("enable_debug")),
     Difference("An agent holds about 30,000 services and checks", d.large_nodes),
