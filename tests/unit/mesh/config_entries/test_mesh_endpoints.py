@@ -15,7 +15,13 @@ from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import (
+    ConnectDisabledError,
+    DomainError,
+    IntentionNotFoundError,
+    IntentionOperationError,
+    PermissionDeniedError,
+)
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.ca import types as ca
@@ -207,9 +213,9 @@ def test_invalid_intentions_are_refused() -> None:
             id=intention_id, source_name="a", destination_name="b", action="deny"
         )
         request = ixn.IntentionRequest(op=op, intention=intention)
-        with pytest.raises(RequestError, match=text):
+        with pytest.raises((RequestError, IntentionOperationError), match=text):
             server.call(methods.INTENTION_APPLY, request)
-    with pytest.raises(RequestError, match=r"^Intention not found$"):
+    with pytest.raises(IntentionNotFoundError, match=r"^Intention not found$"):
         server.call(methods.INTENTION_GET, m.IntentionQueryRequest(intention_id=missing))
 
 
@@ -254,7 +260,9 @@ def test_a_secondary_sends_changes_to_the_primary() -> None:
 def test_a_chain_needs_connect_a_name_and_a_trust_domain() -> None:
     refuse = MeshServerInMemory(enabled=False).table[methods.DISCOVERY_CHAIN_GET].prepare
     assert refuse is not None
-    with pytest.raises(RequestError, match="Connect must be enabled in order to use this endpoint"):
+    with pytest.raises(
+        ConnectDisabledError, match="Connect must be enabled in order to use this endpoint"
+    ):
         refuse(m.DiscoveryChainRequest())
     server = MeshServerInMemory()
     for request, text in (

@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import PermissionDeniedError, UnknownCheckError, UnknownServiceError
 from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
@@ -83,7 +83,7 @@ def test_registrations_that_are_refused(
 def test_checks_that_belong_nowhere_are_refused_with_acls_alone(
     server: ServerInMemory, fields: dict[str, Any], reason: str
 ) -> None:
-    with pytest.raises(RequestError) as caught:
+    with pytest.raises((RequestError, UnknownServiceError)) as caught:
         server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(NODE))
     assert str(caught.value) == reason
 
@@ -113,7 +113,9 @@ def test_deregistrations(
 
 @pytest.mark.parametrize("fields", [{"service_id": "none"}, {"check_id": "none"}])
 def test_a_missing_row_cannot_be_authorized(server: ServerInMemory, fields: dict[str, str]) -> None:
-    with pytest.raises(RequestError, match=r"Unknown (service|check) 'none'"):
+    with pytest.raises(
+        (UnknownServiceError, UnknownCheckError), match=r"Unknown (service|check) 'none'"
+    ):
         server.call(
             methods.CATALOG_DEREGISTER,
             c.DeregisterRequest(node="ok-node", **fields),

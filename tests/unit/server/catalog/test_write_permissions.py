@@ -12,7 +12,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.identities import service_policy
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.catalog import types as c
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import PermissionDeniedError, UnknownCheckError, UnknownServiceError
 from proconsul.domain.kv import txn
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType
@@ -237,7 +237,9 @@ def test_a_deregistration_does_not_reveal_what_exists(
     def respond(permissions: str, name: str) -> str:
         fields = {field: text % name for field, text in wanted.items()}
         request = c.DeregisterRequest(node="far", **fields)  # type: ignore[arg-type]
-        with pytest.raises((PermissionDeniedError, RequestError)) as caught:
+        with pytest.raises(
+            (PermissionDeniedError, UnknownServiceError, UnknownCheckError)
+        ) as caught:
             server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
         return str(caught.value).replace(name, "*")
 
