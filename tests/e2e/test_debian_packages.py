@@ -27,7 +27,8 @@ def test_only_the_locked_runtime_dependencies_are_installed(packages: Path) -> N
         set(re.findall(r"(?m)^\S+==\S+", path.read_text()))
         for path in (packages / "dist/requirements.txt", ROOT / "requirements.lock")
     )
-    assert installed == {f"proconsul=={OLD}", *listed}
+    unused = {pin for pin in listed if pin.startswith("grpcio==")}  # only xds-protos requires it
+    assert installed == {f"proconsul=={OLD}", *listed} - unused
     assert listed < locked
     assert not [pin for pin in listed if re.match("pytest|ruff|mkdocs|setuptools|envoy", pin)]
 
