@@ -81,7 +81,7 @@ class DatacenterStatus:
             prober.permissions(self._server, name),
             *(prober.gateway(gateway, name) for gateway in self._gateways),
             *(
-                prober.server(Destination(name, m.node, m.address), reads_clock=m.is_proconsul)
+                prober.server(Destination(name, m.node, m.address), reads_clock=m.serves_reports)
                 for m in self._members
             ),
         ]
@@ -173,7 +173,7 @@ class DatacenterStatus:
         rows = usable(self._group.rows)
         remote = addresses(rows, wan=True)
         ours = next((g for g, o in home._through.items() if o.is_ok and o.banner), None)
-        has_banners = all(member.is_proconsul for member in self._members)
+        has_banners = all(member.serves_reports for member in self._members)
         if not (ours and len(remote) > 1 and has_banners and self._uses_gateways):
             return None
         silent = await self._prober.unreached(ours, self._name, remote)
@@ -193,7 +193,7 @@ class DatacenterStatus:
         server, name = self._server, self._name
         gateway = next((g for g, o in self._through.items() if o.is_ok), None)
         answering = zip(self._members, self._servers, strict=True)
-        node = next((m.node for m, o in answering if m.is_proconsul and o.is_ok), "")
+        node = next((m.node for m, o in answering if m.serves_reports and o.is_ok), "")
         if not (gateway and node and self._uses_gateways) or home._local_failure(home):
             return None
         cause = await self._prober.dial_back(gateway, name, node, server.datacenter, server.node)
@@ -215,7 +215,7 @@ class DatacenterStatus:
     ) -> None:
         """Replaces the errors of gateways and servers with their causes."""
         server, nodes = self._server, [m.node for m in self._members]
-        has_banners = bool(nodes) and all(m.is_proconsul for m in self._members)
+        has_banners = bool(nodes) and all(m.serves_reports for m in self._members)
         diagnosis = Diagnosis(
             server.node, server.datacenter, self._group, nodes, has_banners, direct
         )

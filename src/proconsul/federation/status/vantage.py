@@ -23,7 +23,7 @@ class WanServer(Struct, frozen=True):
     datacenter: str
     address: tuple[str, int]
     status: str
-    is_proconsul: bool = False
+    serves_reports: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -277,7 +277,9 @@ async def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
         rows = [gateway_node(("10.9.9.9", 1), at, datacenter="dc2") for at in (w.remote_at, wrong)]
         w.looker.known_states = [state("dc2", *rows)]
         assert not (await w.row())["Warnings"], "Consul's gateways have no banner"
-        w.looker.members[1] = WanServer("s1", "dc2", ("10.0.0.1", 8300), "alive", is_proconsul=True)
+        w.looker.members[1] = WanServer(
+            "s1", "dc2", ("10.0.0.1", 8300), "alive", serves_reports=True
+        )
         row = await w.row()
         assert row["Reachable"]
         assert " at 192.0.2.99:8443. " in row["Warnings"][0]["Reason"]
