@@ -17,6 +17,12 @@ _REQUEST_LINE = re.compile(rb"(%b) (%b) HTTP/(\d)\.(\d)\r?\n" % (TOKEN, TARGET))
 _FIELD = re.compile(rb"^(%b):(%b)\r?\n" % (TOKEN, FIELD_VALUE), re.MULTILINE)
 _FOLD = re.compile(rb"\r?\n[ \t]+")
 _HOST = re.compile(rb"[\w!$%&'()*+,.:;=\[\]~-]*")
+_PLAIN_HEAD = re.compile(
+    rb"(%b+) (%b+) HTTP/1\.1\r\n[Hh]ost: (%b+)\r\n((?:%b+:%b+\r\n)*)\r\n"
+    % (TOKEN, TARGET, _HOST.pattern, TOKEN, FIELD_VALUE)
+)
+"""A head as almost all clients send it, which one pass validates."""
+_FRAMING = frozenset({b"connection", b"content-length", b"transfer-encoding", b"expect"})
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,16})(?:[ \t]*|;[^\r\n]*)\r\n")
 _CLOSE = re.compile(rb"(?:^|,)[ \t]*close[ \t]*(?:,|$)", re.IGNORECASE)
 _LENGTH = re.compile(rb"0*(\d{1,18})")
@@ -42,6 +48,23 @@ def parse_head(head: bytes, peer: tuple[str, int], fields_max: int) -> Request:
 
     `Upgrade` is an ordinary header, because a server may ignore the offer.
     """
+    if head.count(b"\n") - 2 > fields_max or (plain := _PLAIN_HEAD.fullmatch(head)) is None:
+        return _parse_any_head(head, peer, fields_max)
+    method, target, host, section = plain.groups()
+    request = Request(method.decode(), target, peer)
+    headers, lines = request.headers, section.splitlines()
+    headers[b"host"] = host
+    for line in lines:
+        name, _, value = line.partition(b":")
+        headers[name.lower()] = value.strip()
+    if len(headers) <= len(lines):  # a name is repeated
+        return _parse_any_head(head, peer, fields_max)
+    if not _FRAMING.isdisjoint(headers):
+        _read_framing(request, is_1_0=False)
+    return request
+
+
+def _parse_any_head(head: bytes, peer: tuple[str, int], fields_max: int) -> Request:
     line = match_request_line(head)
     method, target, major, minor = line.groups()
     if major != b"1":
@@ -50,19 +73,25 @@ def parse_head(head: bytes, peer: tuple[str, int], fields_max: int) -> Request:
     headers = request.headers = parse_fields(head[line.end() :], fields_max)
     if not _HOST.fullmatch(headers.get(b"host", b"")):
         raise BadRequestError("malformed Host header")
-    if minor == b"0" or (b"connection" in headers and _CLOSE.search(headers[b"connection"])):
+    _read_framing(request, is_1_0=minor == b"0")
+    if minor != b"0" and b"host" not in headers:
+        raise BadRequestError("missing required Host header")
+    return request
+
+
+def _read_framing(request: Request, *, is_1_0: bool) -> None:
+    """Applies the headers in `_FRAMING`. Raises `BadRequestError`."""
+    headers = request.headers
+    if is_1_0 or (b"connection" in headers and _CLOSE.search(headers[b"connection"])):
         request.keep_alive = False
     if b"content-length" in headers:
         request.content_length = parse_length(headers[b"content-length"])
     if b"transfer-encoding" in headers:
-        _use_chunks(request, is_1_0=minor == b"0")
+        _use_chunks(request, is_1_0=is_1_0)
     if b"expect" in headers and headers[b"expect"].lower() not in (b"", b"100-continue"):
         raise BadRequestError("only 100-continue can be expected", 417)
-    if minor == b"0":
+    if is_1_0:
         headers.pop(b"expect", None)  # such clients do not know interim responses
-    elif b"host" not in headers:
-        raise BadRequestError("missing required Host header")
-    return request
 
 
 def parse_fields(section: bytes, fields_max: int) -> dict[bytes, bytes]:
@@ -76,9 +105,7 @@ def parse_fields(section: bytes, fields_max: int) -> dict[bytes, bytes]:
         section, folds = _FOLD.subn(b" ", section)
         if len(found := _FIELD.findall(section)) != lines - folds:
             raise BadRequestError("malformed header")
-    fields = {}
-    for name, value in reversed(found):  # faster than a comprehension, before Python 3.12
-        fields[name.lower()] = value.strip()
+    fields = {name.lower(): value.strip() for name, value in reversed(found)}
     if len(fields) < len(found):
         _check_repeated([(name.lower(), value.strip()) for name, value in found])
     return fields
