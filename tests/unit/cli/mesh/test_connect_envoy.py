@@ -65,17 +65,17 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
             state.tokens.append(self.headers["X-Consul-Token"])
             length = int(self.headers["Content-Length"])
             state.registered.append(json.loads(self.rfile.read(length)))
-            self.answer(None)
+            self.respond(None)
 
         def do_GET(self) -> None:
             if self.path == "/v1/agent/self":
-                self.answer(
+                self.respond(
                     {"DebugConfig": {"GRPCPort": state.grpc_port, "ACLsEnabled": state.has_acls}}
                 )
             elif self.path == "/v1/agent/services":
-                self.answer(state.services)
+                self.respond(state.services)
             else:
-                self.answer(GATEWAY)
+                self.respond(GATEWAY)
 
     server = http.server.HTTPServer(("127.0.0.1", 0), Handler)
     state = Agent(f"127.0.0.1:{server.server_port}")
