@@ -266,7 +266,7 @@ def test_arguments_that_do_not_do(entry: str, text: str, monkeypatch: pytest.Mon
 
 
 def test_every_cloud_is_documented() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference/ports-files-limits.md").read_text()
+    page = (Path(__file__).parents[5] / "docs/reference/ports-files-limits.md").read_text()
     for make in CLOUD_PROVIDERS:
         assert f"| `{make().name}` " in page
 

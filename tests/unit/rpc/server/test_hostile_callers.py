@@ -21,8 +21,8 @@ from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.netrpc import encode_request, request_decoder
 from tests.support.rpc_support import Service
 from tests.support.scheduling import one_step_at_a_time
-from tests.unit.rpc.test_receive_budget import connected
-from tests.unit.rpc.test_unfinished import dialled
+from tests.unit.rpc.server.test_receive_budget import connected
+from tests.unit.rpc.server.test_unfinished import dialled
 
 pytestmark = pytest.mark.deadline(60)
 
