@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Generator
+import warnings
+from collections.abc import Callable, Generator, Iterator
 from functools import wraps
 from typing import Any
 
@@ -19,8 +20,34 @@ from proconsul.testing.virtual_time import VirtualTimeLoop
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
+
+class CheckedUvloop(uvloop.Loop):
+    """Records leaks and timeouts, on which uvloop would hang under pytest.
+
+    They are not raised here, because AnyIO cannot run another test after a loop has failed to close.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.problems: list[str] = []
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Cancels all tasks when pytest-timeout fires, since uvloop only logs that exception."""
+        super().call_exception_handler(context)
+        if isinstance(error := context.get("exception"), pytest.fail.Exception):
+            self.problems.append(str(error))
+            for task in asyncio.all_tasks(self):
+                task.cancel()
+
+    def close(self) -> None:
+        """If the warning about an open socket were an error, uvloop would wait for that socket."""
+        with warnings.catch_warnings(record=True, action="always") as leaks:
+            super().close()
+        self.problems += [str(leak.message) for leak in leaks]
+
+
 on_both_loops = pytest.mark.parametrize(
-    "loop_factory", [asyncio.SelectorEventLoop, uvloop.new_event_loop], ids=["asyncio", "uvloop"]
+    "loop_factory", [asyncio.SelectorEventLoop, CheckedUvloop], ids=["asyncio", "uvloop"]
 )
 
 
@@ -39,12 +66,19 @@ def loop_factory(request: pytest.FixtureRequest) -> LoopFactory:
         return VirtualTimeLoop
     if request.node.get_closest_marker("asyncio_loop"):
         return asyncio.SelectorEventLoop
-    return uvloop.new_event_loop
+    return CheckedUvloop
 
 
 @pytest.fixture
-def anyio_backend(loop_factory: LoopFactory) -> tuple[str, dict[str, Any]]:
-    return "asyncio", {"loop_factory": loop_factory}
+def anyio_backend(loop_factory: LoopFactory) -> Iterator[tuple[str, dict[str, Any]]]:
+    loops: list[asyncio.AbstractEventLoop] = []  # Hypothesis uses one for each example
+
+    def new_loop() -> asyncio.AbstractEventLoop:
+        loops.append(loop_factory())
+        return loops[-1]
+
+    yield "asyncio", {"loop_factory": new_loop}
+    assert not [problem for loop in loops for problem in getattr(loop, "problems", ())]
 
 
 def _deadline_s(item: pytest.Function) -> float | None:

@@ -60,3 +60,30 @@ async def test_a_test_is_cancelled_at_its_deadline() -> None:
     with pytest.raises(asyncio.CancelledError):
         await asyncio.sleep(60)
     assert loop.time() == 5
+
+
+def test_a_leaked_task_or_socket_is_an_error_of_its_test_and_no_hang(
+    pytester: pytest.Pytester,
+) -> None:
+    pytester.makeini(f"[pytest]\nanyio_mode = auto\npythonpath = {TESTS.parent}")
+    pytester.makeconftest('pytest_plugins = ["tests.support.event_loops"]')
+    pytester.makepyfile("""
+        import asyncio
+
+        async def hang_in_cleanup():
+            try:
+                await asyncio.sleep(1000)
+            finally:
+                await asyncio.sleep(1000)
+
+        async def test_leaves_a_task():
+            asyncio.create_task(hang_in_cleanup())
+            await asyncio.sleep(0)
+
+        async def test_leaves_a_listener():
+            await asyncio.start_server(print, "127.0.0.1", 0)
+    """)
+    result = pytester.runpytest_subprocess(
+        "--timeout=1", "-o", "timeout_func_only=true", "-Werror::ResourceWarning", timeout=60
+    )
+    result.assert_outcomes(passed=2, errors=2)

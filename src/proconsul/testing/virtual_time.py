@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from concurrent.futures import Executor
 from typing import Any, TypeVar, TypeVarTuple, Unpack
 
@@ -66,9 +66,3 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
     def _thread_is_done(self, _: asyncio.Future[Any]) -> None:
         self._virtual.threads_at_work -= 1
-
-
-def run(main: Coroutine[Any, Any, T]) -> T:
-    """Does the same as `asyncio.run`, in virtual time."""
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        return runner.run(main)
