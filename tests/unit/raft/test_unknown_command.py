@@ -13,7 +13,7 @@ from proconsul.state.errors import FsmError
 from proconsul.wire.raft import RaftPeer, Suffrage
 from tests.unit.raft.raft_support import Member, leader_of, soon
 
-UNKNOWN = b"\x3f\x80"
+UNKNOWN = b"\x3e\x80"
 
 
 def _member(path: Path) -> Member:
@@ -34,7 +34,7 @@ async def test_the_server_stops_with_an_error_that_says_what_to_do(tmp_path: Pat
         await member.node.apply(UNKNOWN, soon())
     (failure,) = member.failures
     assert isinstance(failure.__cause__, FsmError)
-    assert "has unknown type 63: upgrade this server" in str(failure)
+    assert "has unknown type 62: upgrade this server" in str(failure)
     assert not member.node.is_leader
     await member.stop()
 
@@ -45,5 +45,5 @@ async def test_the_server_stops_with_an_error_that_says_what_to_do(tmp_path: Pat
     async with asyncio.timeout(10):
         while not again.failures:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)
-    assert "unknown type 63" in str(again.failures[0])
+    assert "unknown type 62" in str(again.failures[0])
     await again.stop()
