@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACED_FLAGS
-from proconsul.cli.main import COMMANDS, GROUPS, load_command
+from proconsul.cli.groups import GROUPS
+from proconsul.cli.main import COMMANDS, load_command, summary
 from proconsul.cli.unsupported import _REASONS as UNSUPPORTED
 from proconsul.config.goflags import Flag
 from proconsul.util.goduration import format_duration
@@ -47,7 +48,8 @@ def _usage(usage: str) -> Iterator[str]:
 
 def _command(name: str) -> Iterator[str]:
     command = load_command(name)
-    yield from _usage(command.usage)
+    description = command.description.strip("\n")
+    yield from _usage(f"{command.usage_lines(name)}\n\n{description}")
     yield _flags(flag for flag in command.flags if flag not in NAMESPACED_FLAGS)
     shared = [flag for flag in NAMESPACED_FLAGS if flag in command.flags]
     names = [f"`-{flag.name}`" for flag in shared]
@@ -80,7 +82,5 @@ def render() -> Iterator[str]:
 
 
 def _index(names: Iterable[str]) -> str:
-    rows = (
-        (f"[`{name}`]({md.anchor(name)})", GROUPS.get(name) or COMMANDS[name][1]) for name in names
-    )
+    rows = ((f"[`{name}`]({md.anchor(name)})", summary(name)) for name in names)
     return md.table(("Command", "Purpose"), rows)

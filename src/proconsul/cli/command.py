@@ -34,29 +34,48 @@ def err(text: str = "") -> None:
 
 
 class Command(NamedTuple):
-    """A command with flags. `run` receives them parsed and returns the exit status."""
+    """A command with flags. `run` receives them parsed and returns the exit status, or None for 0."""
 
-    usage: str
-    run: Callable[[Parsed], int]
-    flags: Sequence[Flag] = ()
+    description: str
+    run: Callable[[Parsed], int | None]
+    flags: Sequence[Flag]
+    usage: str = "[options]"
+    """What follows the command's name, with one line for each form."""
     failed: int = 1
     """The exit status after an error."""
 
-    def help(self) -> str:
+    def help(self, name: str) -> str:
         """Returns the text that -h prints."""
         api = [f for f in self.flags if f.name in _HTTP_NAMES]
         own = [f for f in self.flags if f.name not in _HTTP_NAMES]
-        parts = [self.usage.strip()]
+        parts = [self.usage_lines(name), self.description.strip("\n")]
         for title, flags in (("HTTP API Options", api), ("Command Options", own)):
             if flags:
                 parts.append(title)
                 parts.extend(_flag_help(f) for f in sorted(flags, key=lambda f: f.name))
         return "\n\n".join(parts)
 
-    def with_usage(self, error: Exception) -> str:
-        """Returns the message for a wrong command line: the line with the usage, then the error."""
-        usage = [line for line in self.usage.splitlines() if line.startswith("Usage: ")]
-        return "\n".join([*usage, str(error)])
+    def usage_lines(self, name: str) -> str:
+        """Returns the lines that come before the help, and before the error of a wrong command line."""
+        forms = self.usage.split("\n")
+        return "\n".join(f"Usage: proconsul {name} {form}".rstrip() for form in forms)
+
+
+def command(
+    *flags: Flag, usage: str = "[options]", failed: int = 1
+) -> Callable[[Callable[[Parsed], int | None]], Command]:
+    """Makes a `Command` of a function, whose docstring is its help.
+
+    Paragraphs that begin with `$` are examples. The help indents them, and tests run them.
+    """
+
+    def declare(run: Callable[[Parsed], int | None]) -> Command:
+        first, _, rest = (run.__doc__ or "").partition("\n")
+        paragraphs = f"{first}\n{textwrap.dedent(rest)}".split("\n\n")
+        indented = (textwrap.indent(p, " " * (6 if p.startswith("$") else 2)) for p in paragraphs)
+        return Command("\n\n".join(indented), run, flags, usage, failed)
+
+    return declare
 
 
 def _flag_help(flag: Flag) -> str:

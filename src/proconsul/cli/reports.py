@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from proconsul.cli.command import Command, columnize
+from proconsul.cli.command import columnize
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.config.goflags import Flag, FlagError, Parsed, parse
+from proconsul.config.goflags import Parsed, parse
 from proconsul.domain.base import prepared
 
 if TYPE_CHECKING:
@@ -34,12 +34,9 @@ def decode_report(document: object, kind: type[T]) -> T:
         return msgspec.convert(document, prepared(kind))
 
 
-def only_argument(command: Command, parsed: Parsed, what: str) -> str:
+def only_argument(parsed: Parsed, what: str) -> str:
     """Returns the only argument, and adds the options that follow it to `parsed`."""
-    try:
-        trailing = parse(command.flags, parsed.args[1:])
-    except FlagError as error:
-        raise UsageError(str(error)) from None
+    trailing = parse(parsed.flags, parsed.args[1:])
     if not parsed.args or trailing.args:
         raise UsageError(f"Name exactly one {what}")
     if trailing.given.keys() & parsed.given.keys():
@@ -48,12 +45,9 @@ def only_argument(command: Command, parsed: Parsed, what: str) -> str:
     return parsed.args[0]
 
 
-def two_ends(parsed: Parsed, flags: Sequence[Flag], noun: str) -> tuple[str, str]:
+def two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
     """Returns source and destination, and adds the flags after them to `parsed`. Raises `UsageError`."""
-    try:
-        trailing = parse(flags, parsed.args[2:])
-    except FlagError as error:
-        raise UsageError(str(error)) from None
+    trailing = parse(parsed.flags, parsed.args[2:])
     parsed.given.update(trailing.given)
     if len(parsed.args) < 2 or trailing.args:
         raise UsageError(f"Name two {noun}: the source and the destination")

@@ -96,6 +96,7 @@ class Parsed:
     """The values by flag name, and the remaining arguments."""
 
     def __init__(self, flags: Sequence[Flag]) -> None:
+        self.flags = flags
         self._defaults = {f.name: [] if f.many else f.default for f in flags}
         self.given: dict[str, Any] = {}
         """Only the flags on the command line."""

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
 
-from proconsul.cli.command import Command
+from proconsul.cli.command import command
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.testing.datacenters import netns
@@ -28,21 +28,32 @@ from proconsul.testing.datacenters.spec import Host, Software, WorldError, world
 from proconsul.testing.datacenters.world import World
 
 STEP_TIMEOUT_S = 60.0
-_HELP = """
-Usage: proconsul dev [options]
-
-  Runs federated datacenters on this machine, whose servers reach each other only
-  through Envoy mesh gateways. It checks that this works, also for calls between
-  services, and runs until Ctrl-C.
-
-  As root each host gets a network namespace and each datacenter a NAT router,
-  and the kernel enforces and counts the isolation. Otherwise the hosts are
-  loopback addresses.
-
-      $ proconsul dev -datacenters 3 -servers 3"""
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    int_flag("datacenters", "Number of datacenters: 1 to 5.", 2),
+    int_flag("servers", "Servers in each datacenter: 1 or 3.", 1),
+    int_flag("gateways", "Mesh gateways in each datacenter: 1 to 9.", 1),
+    bool_flag("once", "End after the proof, with status 0 if everything was proved."),
+    bool_flag("netns", "Use network namespaces, and fail if they are not possible."),
+    bool_flag("loopback", "Use loopback addresses even if namespaces are possible."),
+    bool_flag("keep", "Keep configuration, certificates, data and logs at the end."),
+    string_flag("dir", "Directory for these files. Default: a temporary one."),
+    string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
+    string_flag("consul-binary", "Run this Consul 1.8 as the agents, for comparison."),
+    string_flag("log-level", "Log level of the agents.", "DEBUG"),
+)
+def run(parsed: Parsed) -> int:
+    """Runs federated datacenters on this machine, whose servers reach each other only
+    through Envoy mesh gateways. It checks that this works, also for calls between
+    services, and runs until Ctrl-C.
+
+    As root each host gets a network namespace and each datacenter a NAT router,
+    and the kernel enforces and counts the isolation. Otherwise the hosts are
+    loopback addresses.
+
+    $ proconsul dev -datacenters 3 -servers 3
+    """
     if parsed.args:
         raise UsageError(f"unexpected arguments: {' '.join(parsed.args)}")
     try:
@@ -258,22 +269,3 @@ def _federation_status(world: World, server: Host) -> str:
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"{shlex.join(argv)}: {error}"
     return (done.stdout + done.stderr).strip()
-
-
-COMMAND = Command(
-    _HELP,
-    _run,
-    (
-        int_flag("datacenters", "Number of datacenters: 1 to 5.", 2),
-        int_flag("servers", "Servers in each datacenter: 1 or 3.", 1),
-        int_flag("gateways", "Mesh gateways in each datacenter: 1 to 9.", 1),
-        bool_flag("once", "End after the proof, with status 0 if everything was proved."),
-        bool_flag("netns", "Use network namespaces, and fail if they are not possible."),
-        bool_flag("loopback", "Use loopback addresses even if namespaces are possible."),
-        bool_flag("keep", "Keep configuration, certificates, data and logs at the end."),
-        string_flag("dir", "Directory for these files. Default: a temporary one."),
-        string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
-        string_flag("consul-binary", "Run this Consul 1.8 as the agents, for comparison."),
-        string_flag("log-level", "Log level of the agents.", "DEBUG"),
-    ),
-)

@@ -6,15 +6,14 @@ import io
 import re
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
-from importlib import import_module
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from proconsul.cli.command import Command
-from proconsul.cli.main import COMMANDS, GROUPS, main
-from proconsul.config.goflags import Flag, parse
+from proconsul.cli.groups import GROUPS
+from proconsul.cli.main import COMMANDS, load_command, main
+from proconsul.config.goflags import parse
 
 Output = pytest.CaptureFixture[str]
 _EXAMPLE = re.compile(r"^ +\$ ((?:.*\\\n)*.*)$", re.MULTILINE)
@@ -73,20 +72,13 @@ def examples(text: str) -> Iterator[list[str]]:
                 part.append(word)
 
 
-def flags_of(name: str) -> Sequence[Flag]:
-    module_name, _, attribute = COMMANDS[name][0].partition(":")
-    target = getattr(import_module(module_name, "proconsul.cli"), attribute)
-    command: Command = target if isinstance(target, Command) else target()
-    return command.flags
-
-
 @pytest.mark.parametrize("name", [*COMMANDS, *GROUPS])
 def test_every_help_has_examples_and_their_options_exist(name: str, capsys: Output) -> None:
     found = list(examples(helped(name, capsys)))
     assert any(" ".join(arguments).startswith(name) for arguments in found), "no example"
     for arguments in found:
         command = max((c for c in COMMANDS if arguments[: len(c.split())] == c.split()), key=len)
-        parsed = parse(flags_of(command), arguments[len(command.split()) :])
+        parsed = parse(load_command(command).flags, arguments[len(command.split()) :])
         if command not in _RUN_OTHERS:
             late = [word for word in parsed.args if word.startswith("-") and word != "-"]
             assert "--" in arguments or not late, (

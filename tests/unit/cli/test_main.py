@@ -12,7 +12,8 @@ import pytest
 
 import proconsul
 from proconsul.cli.command import columnize
-from proconsul.cli.main import COMMANDS, GROUPS, main
+from proconsul.cli.groups import GROUPS
+from proconsul.cli.main import COMMANDS, main
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
 from proconsul.cli.command import (
     NAMESPACED_FLAGS,
-    Command,
+    command,
     connect,
 )
 from proconsul.cli.errors import CommandError, error_prefix
@@ -32,6 +31,28 @@ _METHOD_FIELDS = (
     "MaxTokenTTL", "Name", "Type", "DisplayName", "Description", "TokenLocality", "Config!",
     "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
+_NAME = string_flag("name", "The name of the auth method.")
+_SHOWN = (s.meta_flag("auth method"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_CONTENT = (
+    _NAME,
+    string_flag("display-name", "A name for people"),
+    string_flag("description", "A description of the auth method"),
+    Flag(
+        "max-token-ttl",
+        "How long its tokens are valid",
+        parse_duration_ns,
+        0,
+        value_name="duration",
+    ),
+    string_flag("token-locality", "Where its tokens are valid {local|global}"),
+    string_flag("config", "The configuration as JSON, @ and a file, or - for standard input"),
+    string_flag("kubernetes-host", "The address of the Kubernetes API server"),
+    string_flag("kubernetes-ca-cert", "The CA of the API server as PEM, or @ and a file"),
+    string_flag(
+        "kubernetes-service-account-jwt", "The token that reviews other tokens, or @ and a file"
+    ),
+    *_SHOWN,
+)
 
 
 def _pretty_method(row: s.AclRow, *, meta: bool) -> str:
@@ -55,7 +76,12 @@ def _pretty_method_stub(row: s.AclRow, *, meta: bool) -> str:
     return text + (s.meta_lines(row, 14, "   ", digest=False) if meta else "")
 
 
-def _list(parsed: Parsed) -> int:
+@command(*_SHOWN)
+def list_all(parsed: Parsed) -> int:
+    """Lists the auth methods, by which people and programs log in.
+
+    $ proconsul acl auth-method list
+    """
     client = connect(parsed)
     what = "Failed to retrieve the auth method list"
     rows = s.attempt(what, lambda: client.get("/v1/acl/auth-methods")) or []
@@ -102,49 +128,44 @@ def _write(parsed: Parsed, base: s.AclRow, failure: str) -> int:
     )
 
 
-def _create(parsed: Parsed) -> int:
+@command(string_flag("type", "The type {jwt|kubernetes}"), *_CONTENT)
+def create(parsed: Parsed) -> int:
+    r"""Lets programs log in with the JWTs of an issuer, or with the service accounts of
+    Kubernetes. Binding rules decide what they may do.
+
+    $ proconsul acl auth-method create -name ci -type jwt -max-token-ttl 1h \
+        -config '{"JWKSURL": "https://ci.example/keys", "BoundAudiences": ["consul"]}'
+    """
     s.require_flags(parsed, "type", "name")
     base = {"Name": parsed["name"], "Type": parsed["type"]}
     return _write(parsed, base, "Failed to create new auth method")
 
 
-def _update(parsed: Parsed) -> int:
+@command(_NAME, *_SHOWN, usage="-name NAME [options]")
+def read(parsed: Parsed) -> int:
+    """Shows an auth method and its configuration.
+
+    $ proconsul acl auth-method read -name minikube
+    """
+    return _show(parsed, _stored(parsed))
+
+
+@command(s.no_merge_flag("auth method"), *_CONTENT)
+def update(parsed: Parsed) -> int:
+    """Changes an auth method. What is not given stays as it is, unless -no-merge is set.
+    -config replaces the whole configuration.
+
+    $ proconsul acl auth-method update -name ci -max-token-ttl 15m
+    """
     old = _stored(parsed)
     base = s.in_order(old, ("Name", "Type")) if parsed["no-merge"] else old
     return _write(parsed, base, f"Error updating auth method {go_quote(old['Name'])}")
 
 
-def _delete(parsed: Parsed) -> int:
+@command(_NAME, *NAMESPACED_FLAGS)
+def delete(parsed: Parsed) -> int:
+    """Deletes an auth method with its binding rules and all tokens that it has issued.
+
+    $ proconsul acl auth-method delete -name ci
+    """
     return s.delete(connect(parsed), "auth method", _name(parsed))
-
-
-_NAME = string_flag("name", "The name of the auth method.")
-_SHOWN = (s.meta_flag("auth method"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
-_CONTENT = (
-    _NAME,
-    string_flag("display-name", "A name for people"),
-    string_flag("description", "A description of the auth method"),
-    Flag(
-        "max-token-ttl",
-        "How long its tokens are valid",
-        parse_duration_ns,
-        0,
-        value_name="duration",
-    ),
-    string_flag("token-locality", "Where its tokens are valid {local|global}"),
-    string_flag("config", "The configuration as JSON, @ and a file, or - for standard input"),
-    string_flag("kubernetes-host", "The address of the Kubernetes API server"),
-    string_flag("kubernetes-ca-cert", "The CA of the API server as PEM, or @ and a file"),
-    string_flag(
-        "kubernetes-service-account-jwt", "The token that reviews other tokens, or @ and a file"
-    ),
-    *_SHOWN,
-)
-
-CREATE = Command(
-    usage.METHOD_CREATE, _create, (string_flag("type", "The type {jwt|kubernetes}"), *_CONTENT)
-)
-READ = Command(usage.METHOD, lambda parsed: _show(parsed, _stored(parsed)), (_NAME, *_SHOWN))
-UPDATE = Command(usage.METHOD_UPDATE, _update, (s.no_merge_flag("auth method"), *_CONTENT))
-DELETE = Command(usage.METHOD_DELETE, _delete, (_NAME, *NAMESPACED_FLAGS))
-LIST = Command(usage.METHODS, _list, _SHOWN)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
 from proconsul.cli.command import (
     NAMESPACED_FLAGS,
-    Command,
+    command,
     connect,
     pairs,
 )
@@ -23,6 +22,19 @@ _SETTINGS = {
     "bind-type": "BindType",
     "bind-name": "BindName",
 }
+_ID = s.id_flag("binding rule", "ID")
+_METHOD = string_flag("method", "The name of the auth method")
+_SHOWN = (s.meta_flag("binding rule"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_CONTENT = (
+    string_flag("description", "A description of the binding rule"),
+    string_flag("selector", "An expression that an identity must match. Without it, all match"),
+    string_flag(
+        "bind-type", "What is granted {service|node|role|policy|templated-policy}", "service"
+    ),
+    string_flag("bind-name", "The name of what is granted. It may contain ${variables}"),
+    strings_flag("bind-vars", "A variable of the templated policy, as name=VALUE"),
+    *_SHOWN,
+)
 
 
 def _rule_lines(row: s.AclRow, indent: str, *, meta: bool) -> str:
@@ -35,7 +47,13 @@ def _rule_lines(row: s.AclRow, indent: str, *, meta: bool) -> str:
     return text + (s.meta_lines(row, 14, indent, digest=False) if meta else "")
 
 
-def _list(parsed: Parsed) -> int:
+@command(_METHOD, *_SHOWN)
+def list_all(parsed: Parsed) -> int:
+    """Lists the rules that say which roles and services a login gets.
+
+    $ proconsul acl binding-rule list
+    $ proconsul acl binding-rule list -method minikube
+    """
     client = connect(parsed)
     query = {"authmethod": parsed["method"]} if parsed["method"] else None
     what = "Failed to retrieve the binding rule list"
@@ -78,39 +96,44 @@ def _write(parsed: Parsed, path: str, base: s.AclRow, failure: str) -> int:
     )
 
 
-def _create(parsed: Parsed) -> int:
+@command(_METHOD, *_CONTENT)
+def create(parsed: Parsed) -> int:
+    r"""Grants an identity, a role or a policy to the logins that match a selector.
+
+    $ proconsul acl binding-rule create -method minikube -bind-type service \
+        -bind-name '${serviceaccount.name}' -selector 'serviceaccount.namespace == shop'
+    """
     s.require_flags(parsed, "method", "bind-name")
     return _write(
         parsed, _PATH, {"AuthMethod": parsed["method"]}, "Failed to create new binding rule"
     )
 
 
-def _update(parsed: Parsed) -> int:
+@command(_ID, *_SHOWN, usage="-id ID [options]")
+def read(parsed: Parsed) -> int:
+    """Shows a binding rule. The beginning of its ID is enough if no other has the same.
+
+    $ proconsul acl binding-rule read -id 43cb72df
+    """
+    return _show(parsed, _stored(parsed))
+
+
+@command(_ID, s.no_merge_flag("binding rule"), *_CONTENT)
+def update(parsed: Parsed) -> int:
+    """Changes a binding rule for later logins. What is not given stays as it is, unless
+    -no-merge is set.
+
+    $ proconsul acl binding-rule update -id 43cb72df -bind-type role -bind-name shop
+    """
     old = _stored(parsed)
     failure = f"Error updating binding rule {go_quote(old['ID'])}"
     return _write(parsed, f"{_PATH}/{old['ID']}", {} if parsed["no-merge"] else old, failure)
 
 
-def _delete(parsed: Parsed) -> int:
+@command(_ID, *NAMESPACED_FLAGS)
+def delete(parsed: Parsed) -> int:
+    """Deletes a binding rule. Tokens of earlier logins keep their permissions.
+
+    $ proconsul acl binding-rule delete -id 43cb72df
+    """
     return s.delete(connect(parsed), "binding rule", _id(parsed))
-
-
-_ID = s.id_flag("binding rule", "ID")
-_METHOD = string_flag("method", "The name of the auth method")
-_SHOWN = (s.meta_flag("binding rule"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
-_CONTENT = (
-    string_flag("description", "A description of the binding rule"),
-    string_flag("selector", "An expression that an identity must match. Without it, all match"),
-    string_flag(
-        "bind-type", "What is granted {service|node|role|policy|templated-policy}", "service"
-    ),
-    string_flag("bind-name", "The name of what is granted. It may contain ${variables}"),
-    strings_flag("bind-vars", "A variable of the templated policy, as name=VALUE"),
-    *_SHOWN,
-)
-
-CREATE = Command(usage.RULE_CREATE, _create, (_METHOD, *_CONTENT))
-READ = Command(usage.RULE, lambda parsed: _show(parsed, _stored(parsed)), (_ID, *_SHOWN))
-UPDATE = Command(usage.RULE_UPDATE, _update, (_ID, s.no_merge_flag("binding rule"), *_CONTENT))
-DELETE = Command(usage.RULE_DELETE, _delete, (_ID, *NAMESPACED_FLAGS))
-LIST = Command(usage.RULES, _list, (_METHOD, *_SHOWN))

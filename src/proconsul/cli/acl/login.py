@@ -11,7 +11,7 @@ from proconsul.cli.client import Client
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,
-    Command,
+    command,
     connect,
     load_file,
     pairs,
@@ -20,7 +20,21 @@ from proconsul.cli.errors import CommandError, UsageError, error_prefix, file_er
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 
 
-def _login(parsed: Parsed) -> int:
+@command(
+    string_flag("method", "The name of the auth method"),
+    string_flag("type", "The type of the auth method, which need not be given"),
+    string_flag("bearer-token-file", "The file with the JWT, or - for standard input"),
+    string_flag("token-sink-file", "The file that gets the SecretID"),
+    strings_flag("meta", "A note in the token's description, as key=value. May be repeated"),
+    bool_flag("aws-auto-bearer-token", "Not supported"),
+    *NAMESPACED_FLAGS,
+)
+def login(parsed: Parsed) -> None:
+    """Exchanges a JWT for an ACL token, and writes its SecretID to a file that only
+    you can read. Other commands take that file as -token-file.
+
+    $ proconsul login -method ci -bearer-token-file job.jwt -token-sink-file job.token
+    """
     from proconsul.cluster.tls_files import write
 
     _refuse_arguments(parsed)
@@ -49,47 +63,19 @@ def _login(parsed: Parsed) -> int:
         with suppress(CommandError):  # nobody else could ever log this token out
             Client(client.settings._replace(token=secret)).post("/v1/acl/logout")
         raise
-    return 0
 
 
-def _logout(parsed: Parsed) -> int:
+@command(*API_FLAGS)
+def logout(parsed: Parsed) -> None:
+    """Deletes the token that the command uses, which must come from a login.
+
+    $ proconsul logout -token-file job.token
+    """
     _refuse_arguments(parsed)
     with error_prefix("Error destroying token"):
         connect(parsed).post("/v1/acl/logout")
-    return 0
 
 
 def _refuse_arguments(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError("Should have no non-flag arguments.")
-
-
-LOGIN = Command(
-    """
-Usage: proconsul login [options]
-
-  Exchanges a JWT for an ACL token, and writes its SecretID to a file that only
-  you can read. Other commands take that file as -token-file.
-
-      $ proconsul login -method ci -bearer-token-file job.jwt -token-sink-file job.token""",
-    _login,
-    (
-        string_flag("method", "The name of the auth method"),
-        string_flag("type", "The type of the auth method, which need not be given"),
-        string_flag("bearer-token-file", "The file with the JWT, or - for standard input"),
-        string_flag("token-sink-file", "The file that gets the SecretID"),
-        strings_flag("meta", "A note in the token's description, as key=value. May be repeated"),
-        bool_flag("aws-auto-bearer-token", "Not supported"),
-        *NAMESPACED_FLAGS,
-    ),
-)
-LOGOUT = Command(
-    """
-Usage: proconsul logout [options]
-
-  Deletes the token that the command uses, which must come from a login.
-
-      $ proconsul logout -token-file job.token""",
-    _logout,
-    API_FLAGS,
-)

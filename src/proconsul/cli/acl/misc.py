@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import API_FLAGS, Command, connect, load_data, out
+from proconsul.cli.command import API_FLAGS, command, connect, load_data, out
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.goquote import go_quote
@@ -21,7 +20,32 @@ _KINDS = {
 }
 
 
-def _set_agent_token(parsed: Parsed) -> int:
+@command(*API_FLAGS, usage="[options] TYPE TOKEN")
+def set_agent_token(parsed: Parsed) -> None:
+    """Changes a token that the agent itself uses, while it runs. TOKEN is the
+    SecretID, @ and the name of a file, or - for standard input.
+
+    TYPE is one of:
+
+      default      For requests over HTTP and DNS that come without a token, and for
+                   the agent's own work if it has no agent token. Without it these
+                   requests have the permissions of the anonymous token.
+      agent        For the agent's own work, such as registering its node. It needs
+                   node:write for that node, which a node identity grants.
+      recovery     Allows the agent's own API when no server can be reached to check
+                   a token. `master` is its old name.
+      replication  On the servers of a secondary datacenter, for copying ACLs, config
+                   entries and intentions from the primary.
+      dns          For DNS questions, in place of the default token.
+      config_file_service_registration
+                   For services and checks in configuration files that have no token.
+
+    $ proconsul acl set-agent-token agent 0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f
+    $ proconsul acl set-agent-token default @default.token
+
+    The change is lost when the agent is restarted, unless its configuration has
+    acl.enable_token_persistence.
+    """
     args = parsed.args
     if not args:
         raise CommandError("Error! Missing TYPE and TOKEN arguments")
@@ -40,7 +64,6 @@ def _set_agent_token(parsed: Parsed) -> int:
         lambda: client.put_json(f"/v1/agent/token/{_KINDS[kind]}", {"Token": token}),
     )
     out(f"ACL token {shown} set successfully")
-    return 0
 
 
 # --- rules from before Consul 1.4
@@ -70,7 +93,23 @@ def translated(rules: str) -> str:
         raise CommandError(str(error)) from None
 
 
-def _translate(parsed: Parsed) -> int:
+@command(
+    bool_flag("token-accessor", "TRANSLATE is the AccessorID of a token that has the rules"),
+    bool_flag("token-secret", "TRANSLATE is the SecretID of a token that has the rules"),
+    *API_FLAGS,
+    usage="[options] TRANSLATE",
+)
+def translate(parsed: Parsed) -> None:
+    """Prints rules from before Consul 1.4 in the syntax of policies. TRANSLATE is the
+    rules themselves, @ and the name of a file, or - for standard input.
+
+    $ proconsul acl translate-rules 'key "" { policy = "write" }'
+    $ proconsul acl translate-rules @old-rules.hcl
+
+    The rules of a token that still has its own, by its AccessorID:
+
+    $ proconsul acl translate-rules -token-accessor 429cd746-03d5-4bbb-a83a-18b164171c89
+    """
     if parsed["token-secret"] and parsed["token-accessor"]:
         raise CommandError("Error - cannot specify both -token-secret and -token-accessor")
     if len(parsed.args) != 1:
@@ -84,20 +123,3 @@ def _translate(parsed: Parsed) -> int:
         client = connect(parsed)
         data = legacy_rules(client, data.strip(), is_secret=parsed["token-secret"])
     out(s.attempt("Error translating rules", lambda: translated(data)))
-    return 0
-
-
-TRANSLATE = Command(
-    usage.TRANSLATE,
-    _translate,
-    (
-        bool_flag("token-accessor", "TRANSLATE is the AccessorID of a token that has the rules"),
-        bool_flag("token-secret", "TRANSLATE is the SecretID of a token that has the rules"),
-        *API_FLAGS,
-    ),
-)
-SET_AGENT_TOKEN = Command(
-    usage.SET_AGENT_TOKEN,
-    _set_agent_token,
-    API_FLAGS,
-)

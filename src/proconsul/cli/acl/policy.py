@@ -6,9 +6,8 @@ import json
 from contextlib import suppress
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, err
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.parsing import parse_rules
@@ -22,6 +21,23 @@ _FIELDS = (
 _STUB_FIELDS = tuple(field for field in _FIELDS if field != "Rules")
 _LIST, _PATH = "/v1/acl/policies", "/v1/acl/policy"
 _EITHER = "Must specify either the -id or -name parameters"
+_ID = s.id_flag("policy", "ID")
+_NAME = string_flag("name", "The name of the policy.")
+_SHOWN = (s.meta_flag("policy"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_CONTENT = (
+    string_flag("description", "A description of the policy"),
+    strings_flag(
+        "valid-datacenter",
+        "Datacenter that the policy should be valid within. This flag may be specified multiple"
+        " times",
+    ),
+    string_flag(
+        "rules",
+        "The policy rules. May be prefixed with '@' to indicate that the value is a file path to"
+        " load the rules from. '-' may also be given to indicate that the rules are available on"
+        " stdin",
+    ),
+)
 
 
 def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
@@ -38,7 +54,29 @@ def _show(parsed: Parsed, row: s.AclRow) -> int:
     return s.show(parsed, s.in_order(row, _FIELDS), pretty)
 
 
-def _create(parsed: Parsed) -> int:
+@command(
+    _NAME,
+    *_CONTENT,
+    string_flag(
+        "from-token",
+        "The legacy token to retrieve the rules for when creating this policy, in place of -rules",
+    ),
+    bool_flag("token-secret", "The token of -from-token is a SecretID and not an AccessorID"),
+    *_SHOWN,
+    usage="-name NAME [options]",
+)
+def create(parsed: Parsed) -> int:
+    r"""Creates a policy: rules that tokens and roles can be linked to. The rules are
+    given as text, as @ and the name of a file, or as - for standard input.
+
+    $ proconsul acl policy create -name web-config -rules 'key_prefix "web/" { policy = "write" }'
+    $ proconsul acl policy create -name operators -description "People on call" -rules @operators.hcl
+
+    A policy that is valid in two datacenters only:
+
+    $ proconsul acl policy create -name west -rules @west.hcl \
+        -valid-datacenter dc1 -valid-datacenter dc2
+    """
     if not parsed["name"]:
         raise UsageError("Missing require '-name' flag")
     client = connect(parsed)
@@ -69,14 +107,30 @@ def _found(client: Client, parsed: Parsed) -> str:
     return s.selected_id(client, parsed, "policy", _LIST)
 
 
-def _read(parsed: Parsed) -> int:
+@command(_ID, _NAME, *_SHOWN, usage="[options] POLICY")
+def read(parsed: Parsed) -> int:
+    """Shows a policy with its rules. It is found by its ID, of which the beginning is
+    enough, or by its name.
+
+    $ proconsul acl policy read -name operators
+    $ proconsul acl policy read -id 0479e93e
+    """
     client = connect(parsed)
     policy_id = _found(client, parsed)
     what = f"Error reading policy {go_quote(policy_id)}"
     return _show(parsed, s.attempt(what, lambda: client.get(f"{_PATH}/{policy_id}")))
 
 
-def _update(parsed: Parsed) -> int:
+@command(_ID, _NAME, *_CONTENT, s.no_merge_flag("policy"), *_SHOWN)
+def update(parsed: Parsed) -> int:
+    """Changes a policy. What is not given stays as it is, unless -no-merge is set.
+
+    $ proconsul acl policy update -name operators -rules @operators.hcl
+
+    To change the name, find the policy by its ID:
+
+    $ proconsul acl policy update -id 0479e93e -name on-call
+    """
     client = connect(parsed)
     policy_id = _found(client, parsed)
     rules = s.attempt("Error loading data source", lambda: s.data_source(parsed["rules"]))
@@ -100,62 +154,24 @@ def _update(parsed: Parsed) -> int:
     return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(path, policy))))
 
 
-def _delete(parsed: Parsed) -> int:
+@command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] POLICY")
+def delete(parsed: Parsed) -> int:
+    """Deletes a policy. Tokens and roles that are linked to it lose what it allowed.
+
+    $ proconsul acl policy delete -name operators
+    """
     client = connect(parsed)
     policy_id = _found(client, parsed)
     return s.delete(client, "policy", policy_id)
 
 
-def _list(parsed: Parsed) -> int:
+@command(*_SHOWN)
+def list_all(parsed: Parsed) -> int:
+    """Lists the policies without their rules.
+
+    $ proconsul acl policy list
+    """
     client = connect(parsed)
     rows = s.attempt("Failed to retrieve the policy list", lambda: client.get(_LIST)) or []
     shown = "".join(_pretty(row, meta=parsed["meta"], indent="   ") for row in rows)
     return s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
-
-
-_ID = s.id_flag("policy", "ID")
-_NAME = string_flag("name", "The name of the policy.")
-_SHOWN = (s.meta_flag("policy"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
-_CONTENT = (
-    string_flag("description", "A description of the policy"),
-    strings_flag(
-        "valid-datacenter",
-        "Datacenter that the policy should be valid within. This flag may be specified multiple"
-        " times",
-    ),
-    string_flag(
-        "rules",
-        "The policy rules. May be prefixed with '@' to indicate that the value is a file path to"
-        " load the rules from. '-' may also be given to indicate that the rules are available on"
-        " stdin",
-    ),
-)
-CREATE = Command(
-    usage.POLICY_CREATE,
-    _create,
-    (
-        _NAME,
-        *_CONTENT,
-        string_flag(
-            "from-token",
-            "The legacy token to retrieve the rules for when creating this policy, in place of"
-            " -rules",
-        ),
-        bool_flag("token-secret", "The token of -from-token is a SecretID and not an AccessorID"),
-        *_SHOWN,
-    ),
-)
-READ = Command(usage.POLICY_READ, _read, (_ID, _NAME, *_SHOWN))
-UPDATE = Command(
-    usage.POLICY_UPDATE,
-    _update,
-    (
-        _ID,
-        _NAME,
-        *_CONTENT,
-        s.no_merge_flag("policy"),
-        *_SHOWN,
-    ),
-)
-DELETE = Command(usage.POLICY_DELETE, _delete, (_ID, _NAME, *NAMESPACED_FLAGS))
-LIST = Command(usage.POLICY_LIST, _list, _SHOWN)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import templated_policy, usage
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect
+from proconsul.cli.acl import templated_policy
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.goquote import go_quote
@@ -16,6 +16,11 @@ _FIELDS = (
     "Hash!", "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
 _LIST, _PATH = "/v1/acl/roles", "/v1/acl/role"
+_ID = s.id_flag("role", "ID")
+_NAME = string_flag("name", "The name of the role.")
+_DESCRIPTION = string_flag("description", "A description of the role")
+_SHOWN = (s.meta_flag("role"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
 
 
 def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
@@ -28,7 +33,18 @@ def _show(parsed: Parsed, row: s.AclRow) -> int:
     return s.show(parsed, s.in_order(row, _FIELDS), _pretty(row, meta=parsed["meta"]))
 
 
-def _create(parsed: Parsed) -> int:
+@command(
+    *templated_policy.flags(), templated_policy.VAR_FLAG, *_CONTENT, usage="-name NAME [options]"
+)
+def create(parsed: Parsed) -> int:
+    """Creates a role: a set of policies and identities that tokens can be linked to.
+
+    $ proconsul acl role create -name on-call -policy-name operators -policy-name web-config
+
+    A service identity allows what an instance of the service and its proxy need:
+
+    $ proconsul acl role create -name shop -service-identity web -service-identity db:dc1,dc2
+    """
     if not parsed["name"]:
         raise UsageError("Missing require '-name' flag")
     templated = templated_policy.given(parsed)
@@ -52,7 +68,13 @@ def _create(parsed: Parsed) -> int:
     return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(_PATH, role))))
 
 
-def _read(parsed: Parsed) -> int:
+@command(_ID, _NAME, *_SHOWN, usage="[options] ROLE")
+def read(parsed: Parsed) -> int:
+    """Shows a role. It is found by its ID, of which the beginning is enough, or by its
+    name.
+
+    $ proconsul acl role read -name on-call
+    """
     client = connect(parsed)
     if parsed["id"]:
         role_id = s.selected_id(client, parsed, "role", _LIST)
@@ -67,7 +89,14 @@ def _read(parsed: Parsed) -> int:
     return _show(parsed, row)
 
 
-def _update(parsed: Parsed) -> int:
+@command(_ID, s.no_merge_flag("role"), *templated_policy.UPDATE_FLAGS, *_CONTENT)
+def update(parsed: Parsed) -> int:
+    """Changes a role. What is given is added to its policies and identities, unless
+    -no-merge is set: then it replaces them.
+
+    $ proconsul acl role update -id 57147d87 -policy-name backup
+    $ proconsul acl role update -id 57147d87 -no-merge -name on-call -policy-name backup
+    """
     if not parsed["id"]:
         raise CommandError("Cannot update a role without specifying the -id parameter")
     client = connect(parsed)
@@ -100,39 +129,25 @@ def _update(parsed: Parsed) -> int:
     return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(path, role))))
 
 
-def _delete(parsed: Parsed) -> int:
+@command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] -id ROLE")
+def delete(parsed: Parsed) -> int:
+    """Deletes a role. Tokens that are linked to it lose what it allowed.
+
+    $ proconsul acl role delete -name on-call
+    """
     if not parsed["id"] and not parsed["name"]:
         raise CommandError("Must specify the -id or -name parameters")
     client = connect(parsed)
     return s.delete(client, "role", s.selected_id(client, parsed, "role", _LIST))
 
 
-def _list(parsed: Parsed) -> int:
+@command(*_SHOWN)
+def list_all(parsed: Parsed) -> int:
+    """Lists the roles.
+
+    $ proconsul acl role list
+    """
     client = connect(parsed)
     rows = s.attempt("Failed to retrieve the role list", lambda: client.get(_LIST)) or []
     shown = "".join(_pretty(row, meta=parsed["meta"], indent="   ") for row in rows)
     return s.show(parsed, [s.in_order(row, _FIELDS) for row in rows], shown)
-
-
-_ID = s.id_flag("role", "ID")
-_NAME = string_flag("name", "The name of the role.")
-_DESCRIPTION = string_flag("description", "A description of the role")
-_SHOWN = (s.meta_flag("role"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
-_CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
-
-CREATE = Command(
-    usage.ROLE_CREATE, _create, (*templated_policy.flags(), templated_policy.VAR_FLAG, *_CONTENT)
-)
-READ = Command(usage.ROLE_READ, _read, (_ID, _NAME, *_SHOWN))
-UPDATE = Command(
-    usage.ROLE_UPDATE,
-    _update,
-    (
-        _ID,
-        s.no_merge_flag("role"),
-        *templated_policy.UPDATE_FLAGS,
-        *_CONTENT,
-    ),
-)
-DELETE = Command(usage.ROLE_DELETE, _delete, (_ID, _NAME, *NAMESPACED_FLAGS))
-LIST = Command(usage.ROLE_LIST, _list, _SHOWN)

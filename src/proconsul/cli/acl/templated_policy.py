@@ -6,14 +6,15 @@ import json
 from typing import Any
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_file
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
 
 _PATH = "/v1/acl/templated-policy"
 VAR_FLAG = strings_flag("var", "A variable of the templated policy, as name:VALUE")
+_NAME = string_flag("name", "The name of the templated policy")
+_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 
 
 def flags(prefix: str = "", purpose: str = "to use") -> tuple[Flag, Flag]:
@@ -95,13 +96,23 @@ def _read_file(path: str) -> list[tuple[str, Any]]:
     ]
 
 
-def _list(parsed: Parsed) -> int:
+@command(*_SHOWN)
+def list_all(parsed: Parsed) -> int:
+    """Lists the names of the templated policies.
+
+    $ proconsul acl templated-policy list
+    """
     with error_prefix("Failed to retrieve the templated policies list"):
         rows = connect(parsed).get("/v1/acl/templated-policies")
     return s.show(parsed, rows, "\n".join(sorted(rows)))
 
 
-def _read(parsed: Parsed) -> int:
+@command(_NAME, bool_flag("meta", "Show the schema and the rules"), *_SHOWN)
+def read(parsed: Parsed) -> int:
+    """Shows the purpose and the variables of a templated policy.
+
+    $ proconsul acl templated-policy read -name builtin/dns -meta
+    """
     s.require_flags(parsed, "name")
     with error_prefix(f"Error reading templated policy {go_quote(parsed['name'])}"):
         row = connect(parsed).get(f"{_PATH}/name/{parsed['name']}")
@@ -114,7 +125,12 @@ def _read(parsed: Parsed) -> int:
     return s.show(parsed, row, text)
 
 
-def _preview(parsed: Parsed) -> int:
+@command(_NAME, VAR_FLAG, string_flag("file", "A file with one templated policy"), *_SHOWN)
+def preview(parsed: Parsed) -> int:
+    """Shows the rules of a templated policy with these variables.
+
+    $ proconsul acl templated-policy preview -name builtin/service -var name:web
+    """
     found = _policies(parsed["name"], parsed["var"], parsed["file"])
     if len(found) != 1:
         raise UsageError("Give exactly one templated policy, with -name or -file")
@@ -122,16 +138,3 @@ def _preview(parsed: Parsed) -> int:
     with error_prefix("Failed to generate the templated policy preview"):
         row = json.loads(connect(parsed).post(f"{_PATH}/preview/{found[0]['TemplateName']}", body))
     return s.show(parsed, row, f"{s.named_lines(row, '')}Rules:\n{row['Rules'].strip()}")
-
-
-_NAME = string_flag("name", "The name of the templated policy")
-_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
-LIST = Command(usage.TEMPLATE_LIST, _list, _SHOWN)
-READ = Command(
-    usage.TEMPLATE_READ, _read, (_NAME, bool_flag("meta", "Show the schema and the rules"), *_SHOWN)
-)
-PREVIEW = Command(
-    usage.TEMPLATE_PREVIEW,
-    _preview,
-    (_NAME, VAR_FLAG, string_flag("file", "A file with one templated policy"), *_SHOWN),
-)

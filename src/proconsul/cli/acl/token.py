@@ -6,8 +6,8 @@ import json
 from functools import partial
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import templated_policy, usage
-from proconsul.cli.command import API_FLAGS, NAMESPACED_FLAGS, Command, connect, load_file
+from proconsul.cli.acl import templated_policy
+from proconsul.cli.command import API_FLAGS, NAMESPACED_FLAGS, command, connect, load_file
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goduration import parse_duration_ns
@@ -33,6 +33,18 @@ _GRANTS = {
 """For each field, the flag that keeps its items, and the flags that give new ones."""
 _LINKS = [flag for _, *flags in _GRANTS.values() for flag in flags]
 _LATER_FLAGS = ("accessor-id", "append-", "replace-")
+_ID = (
+    s.id_flag("token", "Accessor ID")._replace(name="accessor-id", dest="id"),
+    string_flag("id", "The old name of -accessor-id"),
+)
+_DESCRIPTION = string_flag("description", "A description of the token")
+_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_META = s.meta_flag("token")
+
+
+def _merge(noun: str) -> Flag:
+    name = noun.replace(" ", "-")
+    return bool_flag(f"merge-{name}", f"Merge the new {noun} with the existing {noun}")
 
 
 def _head(row: s.AclRow) -> str:
@@ -76,7 +88,36 @@ def _show(parsed: Parsed, row: s.AclRow, *, meta: bool) -> int:
     return s.show(parsed, s.in_order(row, _FIELDS), pretty(row, meta=meta))
 
 
-def _create(parsed: Parsed) -> int:
+@command(
+    string_flag("accessor", "Create the token with this Accessor ID, which must be a UUID"),
+    string_flag("secret", "Create the token with this Secret ID, which must be a UUID"),
+    bool_flag("local", "Create this as a datacenter local token"),
+    Flag(
+        "expires-ttl",
+        "Duration of time this token should be valid for",
+        parse=parse_duration_ns,
+        default=0,
+        value_name="duration",
+    ),
+    _DESCRIPTION,
+    _META,
+    *templated_policy.flags(),
+    templated_policy.VAR_FLAG,
+    *s.link_flags("token", roles=True),
+    *_SHOWN,
+)
+def create(parsed: Parsed) -> int:
+    """Creates a token. What it may do comes from the policies, roles and identities
+    that it is linked to. Programs use its SecretID, `acl` commands its AccessorID.
+
+    $ proconsul acl token create -description "Deployments" -policy-name web-config
+    $ proconsul acl token create -role-name on-call -expires-ttl 8h
+
+    A token for the agent of a node, and one for a service:
+
+    $ proconsul acl token create -description "Agent of n1" -node-identity n1:dc1
+    $ proconsul acl token create -description "Web" -service-identity web
+    """
     templated = templated_policy.given(parsed)
     if not templated and not any(parsed[flag] for flag in _LINKS):
         raise CommandError(
@@ -105,7 +146,21 @@ def _found(parsed: Parsed) -> str:
     return str(s.attempt("Error determining token ID", lambda: s.token_id(client, part)))
 
 
-def _read(parsed: Parsed) -> int:
+@command(
+    *_ID,
+    bool_flag("expanded", "Show the rules of its policies, roles and identities"),
+    bool_flag("self", "Read the token that the command itself uses, instead of one with an -id"),
+    _META,
+    *_SHOWN,
+    usage="[options] -id TOKENID",
+)
+def read(parsed: Parsed) -> int:
+    """Shows a token by its AccessorID, of which the beginning is enough, or the token
+    that the command itself uses.
+
+    $ proconsul acl token read -id 986193
+    $ proconsul acl token read -self
+    """
     client = connect(parsed)
     if parsed["expanded"]:
         return _read_expanded(parsed)
@@ -152,7 +207,39 @@ def _merges(parsed: Parsed, field: str) -> bool:
     return bool(parsed[merge]) or ((is_later or field in ("Policies", "Roles")) and not replaces)
 
 
-def _update(parsed: Parsed) -> int:
+@command(
+    *_ID,
+    _DESCRIPTION,
+    *(
+        strings_flag(f"append-{flag}", f"Like -{flag}, but keeps the present ones")
+        for flag in _LINKS
+    ),
+    *templated_policy.UPDATE_FLAGS,
+    _merge("policies"),
+    _merge("roles"),
+    _merge("service identities"),
+    _merge("node identities"),
+    bool_flag(
+        "upgrade-legacy",
+        "Add new polices to a legacy token replacing all existing rules. It keeps its Secret."
+        " WARNING: you must ensure that they grant equivalent or appropriate access for the"
+        " existing clients using this token.",
+    ),
+    _META,
+    *s.link_flags("token", roles=True),
+    *_SHOWN,
+)
+def update(parsed: Parsed) -> int:
+    """Changes a token. Policies, roles and identities that are given replace those of
+    the same kind, and the -append options add to them.
+
+    $ proconsul acl token update -accessor-id 986193 -append-policy-name operators
+
+    With -id and no -append option, identities that are not given are removed, as in
+    Consul, unless their -merge options are set.
+
+    $ proconsul acl token update -id 986193 -description "On call" -merge-service-identities
+    """
     if not parsed["id"]:
         raise CommandError("Cannot update a token without specifying the -id parameter")
     client, accessor = connect(parsed), _found(parsed)
@@ -180,13 +267,24 @@ def _update(parsed: Parsed) -> int:
     return _show(parsed, row, meta=parsed["meta"])
 
 
-def _delete(parsed: Parsed) -> int:
+@command(*_ID, *NAMESPACED_FLAGS, usage="[options] -id TOKEN")
+def delete(parsed: Parsed) -> int:
+    """Deletes a token by its AccessorID, of which the beginning is enough.
+
+    $ proconsul acl token delete -id 986193
+    """
     if not parsed["id"]:
         raise CommandError("Must specify the -id parameter")
     return s.delete(connect(parsed), "token", _found(parsed))
 
 
-def _list(parsed: Parsed) -> int:
+@command(_META, *_SHOWN)
+def list_all(parsed: Parsed) -> int:
+    """Lists the tokens. Their secrets are hidden unless you have acl = "write".
+
+    $ proconsul acl token list
+    $ proconsul acl token list -format json
+    """
     client = connect(parsed)
     rows = s.attempt("Failed to retrieve the token list", lambda: client.get("/v1/acl/tokens"))
     rows = [{"Legacy": False, **row} for row in rows or ()]
@@ -194,7 +292,12 @@ def _list(parsed: Parsed) -> int:
     return s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
 
 
-def _clone(parsed: Parsed) -> int:
+@command(*_ID, _DESCRIPTION, *_SHOWN)
+def clone(parsed: Parsed) -> int:
+    """Creates a token with new IDs that may do the same as another one.
+
+    $ proconsul acl token clone -id 986193 -description "Second web server"
+    """
     if not parsed["id"]:
         raise CommandError("Cannot update a token without specifying the -id parameter")
     client, accessor = connect(parsed), _found(parsed)
@@ -203,7 +306,24 @@ def _clone(parsed: Parsed) -> int:
     return _show(parsed, json.loads(s.attempt("Error cloning token", send)), meta=False)
 
 
-def _bootstrap(parsed: Parsed) -> int:
+@command(s.FORMAT_FLAG, *API_FLAGS, usage="[options] [FILE]")
+def bootstrap(parsed: Parsed) -> int:
+    """Creates the first token of a new ACL system. It may do everything. This works
+    only once: keep the SecretID that it prints.
+
+    $ proconsul acl bootstrap
+
+    FILE, or - for standard input, has a UUID of your own that becomes the SecretID.
+
+    Later commands take the SecretID from the environment:
+
+    $ export CONSUL_HTTP_TOKEN=5d1b4c7e-3c63-4a9c-8a51-6f8f0b1f9d2e
+    $ proconsul acl token list
+
+    If every such token is lost, write the reset index that the refused command
+    names to the file acl-bootstrap-reset in the leader's data directory, and run
+    the command again.
+    """
     if len(parsed.args) > 1:
         raise CommandError(f"Too many arguments (expected 1, got {len(parsed.args)})")
     body = {}
@@ -213,88 +333,3 @@ def _bootstrap(parsed: Parsed) -> int:
     row = json.loads(s.attempt("Failed ACL bootstrapping", send))
     row.pop("ID", None)
     return _show(parsed, row, meta=False)
-
-
-_ID = (
-    s.id_flag("token", "Accessor ID")._replace(name="accessor-id", dest="id"),
-    string_flag("id", "The old name of -accessor-id"),
-)
-_DESCRIPTION = string_flag("description", "A description of the token")
-_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
-_META = s.meta_flag("token")
-
-
-def _merge(noun: str) -> Flag:
-    name = noun.replace(" ", "-")
-    return bool_flag(f"merge-{name}", f"Merge the new {noun} with the existing {noun}")
-
-
-CREATE = Command(
-    usage.TOKEN_CREATE,
-    _create,
-    (
-        string_flag("accessor", "Create the token with this Accessor ID, which must be a UUID"),
-        string_flag("secret", "Create the token with this Secret ID, which must be a UUID"),
-        bool_flag("local", "Create this as a datacenter local token"),
-        Flag(
-            "expires-ttl",
-            "Duration of time this token should be valid for",
-            parse=parse_duration_ns,
-            default=0,
-            value_name="duration",
-        ),
-        _DESCRIPTION,
-        _META,
-        *templated_policy.flags(),
-        templated_policy.VAR_FLAG,
-        *s.link_flags("token", roles=True),
-        *_SHOWN,
-    ),
-)
-READ = Command(
-    usage.TOKEN_READ,
-    _read,
-    (
-        *_ID,
-        bool_flag("expanded", "Show the rules of its policies, roles and identities"),
-        bool_flag(
-            "self", "Read the token that the command itself uses, instead of one with an -id"
-        ),
-        _META,
-        *_SHOWN,
-    ),
-)
-UPDATE = Command(
-    usage.TOKEN_UPDATE,
-    _update,
-    (
-        *_ID,
-        _DESCRIPTION,
-        *(
-            strings_flag(f"append-{flag}", f"Like -{flag}, but keeps the present ones")
-            for flag in _LINKS
-        ),
-        *templated_policy.UPDATE_FLAGS,
-        _merge("policies"),
-        _merge("roles"),
-        _merge("service identities"),
-        _merge("node identities"),
-        bool_flag(
-            "upgrade-legacy",
-            "Add new polices to a legacy token replacing all existing rules. It keeps its Secret."
-            " WARNING: you must ensure that they grant equivalent or appropriate access for the"
-            " existing clients using this token.",
-        ),
-        _META,
-        *s.link_flags("token", roles=True),
-        *_SHOWN,
-    ),
-)
-DELETE = Command(usage.TOKEN_DELETE, _delete, (*_ID, *NAMESPACED_FLAGS))
-LIST = Command(usage.TOKEN_LIST, _list, (_META, *_SHOWN))
-CLONE = Command(usage.TOKEN_CLONE, _clone, (*_ID, _DESCRIPTION, *_SHOWN))
-BOOTSTRAP = Command(
-    usage.BOOTSTRAP,
-    _bootstrap,
-    (s.FORMAT_FLAG, *API_FLAGS),
-)

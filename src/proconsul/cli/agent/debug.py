@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.mesh.troubleshoot import check_ports
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
@@ -248,7 +248,41 @@ def _pack(directory: Path, archive: Path) -> None:
     shutil.rmtree(directory)
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    strings_flag(
+        "capture", f"What to record: {', '.join(TARGETS)}. May be repeated. Default: all."
+    ),
+    duration_flag("interval", "How often metrics are recorded.", INTERVAL_S),
+    duration_flag("duration", "How long to record.", DURATION_S),
+    duration_flag("since", "Save this much of the local journal instead of recording.", 0.0),
+    bool_flag("archive", "Pack the directory into an archive.", True),
+    string_flag("output", "Name of directory and archive. Default: the present time."),
+    *CLIENT_FLAGS,
+)
+def run(parsed: Parsed) -> int:
+    """Records an agent's metrics and log for a while, together with its configuration
+    and members, and with profiles if it has enable_debug or ACLs. The archive helps to
+    find the cause of a problem. With ACLs this needs a token with operator:read.
+
+    For five minutes, into a new file in the current directory:
+
+    $ proconsul debug
+
+    For one minute, with metrics every 20 seconds:
+
+    $ proconsul debug -duration=1m -interval=20s
+
+    The log of the last hour, from the journal of this machine:
+
+    $ proconsul debug -since=1h
+
+    Only metrics and logs, into a directory instead of an archive:
+
+    $ proconsul debug -capture metrics -capture logs -output=slow-reads -archive=false
+
+    Tokens and keys of the configuration are hidden. Logs may still hold names and
+    addresses, so look through the archive before you pass it on.
+    """
     if parsed.args:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
     if parsed["since"] < 0:
@@ -259,42 +293,3 @@ def _run(parsed: Parsed) -> int:
     status = capture.run(version)
     sys.stdout.flush()
     return status
-
-
-DEBUG = Command(
-    usage="""
-Usage: proconsul debug [options]
-
-  Records an agent's metrics and log for a while, together with its configuration
-  and members, and with profiles if it has enable_debug or ACLs. The archive helps to
-  find the cause of a problem. With ACLs this needs a token with operator:read.
-
-  For five minutes, into a new file in the current directory:
-
-      $ proconsul debug
-
-  For one minute, with metrics every 20 seconds:
-
-      $ proconsul debug -duration=1m -interval=20s
-
-  The log of the last hour, from the journal of this machine:
-
-      $ proconsul debug -since=1h
-
-  Only metrics and logs, into a directory instead of an archive:
-
-      $ proconsul debug -capture metrics -capture logs -output=slow-reads -archive=false
-
-  Tokens and keys of the configuration are hidden. Logs may still hold names and
-  addresses, so look through the archive before you pass it on.""",
-    run=_run,
-    flags=(
-        strings_flag("capture", f"What to record: {', '.join(TARGETS)}. May be repeated. Default: all."),
-        duration_flag("interval", "How often metrics are recorded.", INTERVAL_S),
-        duration_flag("duration", "How long to record.", DURATION_S),
-        duration_flag("since", "Save this much of the local journal instead of recording.", 0.0),
-        bool_flag("archive", "Pack the directory into an archive.", True),
-        string_flag("output", "Name of directory and archive. Default: the present time."),
-        *CLIENT_FLAGS,
-    ),
-)  # fmt: skip

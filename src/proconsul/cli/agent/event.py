@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, string_flag
 
@@ -27,7 +27,20 @@ def check_filters(parsed: Parsed) -> dict[str, str]:
     return {name: parsed[name] for name in ("node", "service", "tag") if parsed[name]}
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    string_flag("name", "Name of the event."),
+    *FILTER_FLAGS,
+    *CLIENT_FLAGS,
+    usage="[options] [payload]",
+)
+def run(parsed: Parsed) -> None:
+    """Sends an event to all agents of a datacenter, or to those that the options select.
+    Agents react to it if a `proconsul watch -type=event` runs there. Events spread by
+    gossip: they arrive within about a second, and are not confirmed.
+
+    $ proconsul event -name=deploy 1.4.2
+    $ proconsul event -name=restart -service=web
+    """
     if not parsed["name"]:
         raise UsageError("Event name must be specified")
     query = check_filters(parsed)
@@ -39,23 +52,3 @@ def _run(parsed: Parsed) -> int:
     with error_prefix("Error firing event"):
         fired = client.put(f"/v1/event/fire/{parsed['name']}", payload, query)
     out(f"Event ID: {json.loads(fired)['ID']}")
-    return 0
-
-
-EVENT = Command(
-    usage="""
-Usage: proconsul event [options] [payload]
-
-  Sends an event to all agents of a datacenter, or to those that the options select.
-  Agents react to it if a `proconsul watch -type=event` runs there. Events spread by
-  gossip: they arrive within about a second, and are not confirmed.
-
-      $ proconsul event -name=deploy 1.4.2
-      $ proconsul event -name=restart -service=web""",
-    run=_run,
-    flags=(
-        string_flag("name", "Name of the event."),
-        *FILTER_FLAGS,
-        *CLIENT_FLAGS,
-    ),
-)

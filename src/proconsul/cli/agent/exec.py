@@ -12,7 +12,7 @@ from typing import Any
 
 from proconsul.cli.agent.event import FILTER_FLAGS, check_filters
 from proconsul.cli.client import Client
-from proconsul.cli.command import API_FLAGS, Command, connect, err, out
+from proconsul.cli.command import API_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.util.goduration import format_duration
@@ -181,7 +181,32 @@ def _targeted(node: str, text: str, *, arrow: bool) -> str:
     return "\n".join(f"{lead} {node}: {line}" for line in text.split("\n")).rstrip()
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    *FILTER_FLAGS,
+    string_flag("prefix", "Prefix of the keys that carry job and results.", PREFIX),
+    bool_flag("shell", "Run the command in a shell.", True),
+    duration_flag("wait", "How long to wait for further output before the command ends.", 2.0),
+    duration_flag(
+        "wait-repl",
+        "How long to wait for all servers to have the job, before agents are notified.",
+        0.2,
+    ),
+    bool_flag("verbose", "Print each step."),
+    *API_FLAGS,
+    usage="[options] [-|command...]",
+)
+def run(parsed: Parsed) -> int:
+    """Runs a command on all nodes, or on those that the options select, and prints its
+    output. The exit status is 2 if it failed on any node. Agents take part only if
+    disable_remote_exec is false in their configuration.
+
+    $ proconsul exec uptime
+    $ proconsul exec -service=web systemctl reload nginx
+
+    A script from standard input:
+
+    $ cat script.sh | proconsul exec -node='^db' -
+    """
     command, args = " ".join(parsed.args), list(parsed.args)
     spec: dict[str, Any] = {}
     if command == "-":
@@ -206,34 +231,3 @@ def _run(parsed: Parsed) -> int:
     if foreign:
         job.say("Remote exec in foreign datacenter, using Session TTL")
     return job.run(filters, about if foreign else None)
-
-
-EXEC = Command(
-    usage="""
-Usage: proconsul exec [options] [-|command...]
-
-  Runs a command on all nodes, or on those that the options select, and prints its
-  output. The exit status is 2 if it failed on any node. Agents take part only if
-  disable_remote_exec is false in their configuration.
-
-      $ proconsul exec uptime
-      $ proconsul exec -service=web systemctl reload nginx
-
-  A script from standard input:
-
-      $ cat script.sh | proconsul exec -node='^db' -""",
-    run=_run,
-    flags=(
-        *FILTER_FLAGS,
-        string_flag("prefix", "Prefix of the keys that carry job and results.", PREFIX),
-        bool_flag("shell", "Run the command in a shell.", True),
-        duration_flag("wait", "How long to wait for further output before the command ends.", 2.0),
-        duration_flag(
-            "wait-repl",
-            "How long to wait for all servers to have the job, before agents are notified.",
-            0.2,
-        ),
-        bool_flag("verbose", "Print each step."),
-        *API_FLAGS,
-    ),
-)

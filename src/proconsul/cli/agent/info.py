@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed
 
 
-def run(parsed: Parsed) -> int:
-    """Prints the field `Stats`, sorted."""
+@command(*CLIENT_FLAGS)
+def run(parsed: Parsed) -> None:
+    """Prints the agent's statistics: versions, Raft, gossip, and the process itself.
+
+    $ proconsul info
+    """
     with error_prefix("Error querying agent"):
         stats = connect(parsed).get("/v1/agent/self").get("Stats")
     if not isinstance(stats, dict):
@@ -17,16 +21,3 @@ def run(parsed: Parsed) -> int:
         out(f"{key}:")
         for name, value in sorted(values.items()):
             out(f"\t{name} = {value}")
-    return 0
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul info [options]
-
-  Prints the agent's statistics: versions, Raft, gossip, and the process itself.
-
-      $ proconsul info""",
-    run=run,
-    flags=CLIENT_FLAGS,
-)

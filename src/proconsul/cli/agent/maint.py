@@ -3,13 +3,31 @@
 from __future__ import annotations
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.goquote import go_quote
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    bool_flag("enable", "Begin."),
+    bool_flag("disable", "End."),
+    string_flag("reason", "Why, for others to read."),
+    string_flag("service", "ID of one service. Without it, the whole node is meant."),
+    *CLIENT_FLAGS,
+)
+def run(parsed: Parsed) -> int:
+    """Takes the agent's node, or one of its services, out of service: DNS and health
+    queries leave it out until maintenance ends, even if the agent is restarted.
+
+    $ proconsul maint -enable -reason "new disk"
+    $ proconsul maint -disable
+    $ proconsul maint -enable -service web-1
+
+    Without options it lists what is in maintenance:
+
+    $ proconsul maint
+    """
     enable, disable, service = parsed["enable"], parsed["disable"], parsed["service"]
     if enable and disable:
         raise CommandError("Only one of -enable or -disable may be provided")
@@ -43,28 +61,3 @@ def _list(client: Client) -> int:
         elif check["CheckID"].startswith("_service_maintenance:"):
             out(f"Service:\n  ID:     {check['ServiceID']}\n  Reason: {check['Notes']}\n")
     return 0
-
-
-MAINT = Command(
-    usage="""
-Usage: proconsul maint [options]
-
-  Takes the agent's node, or one of its services, out of service: DNS and health
-  queries leave it out until maintenance ends, even if the agent is restarted.
-
-      $ proconsul maint -enable -reason "new disk"
-      $ proconsul maint -disable
-      $ proconsul maint -enable -service web-1
-
-  Without options it lists what is in maintenance:
-
-      $ proconsul maint""",
-    run=_run,
-    flags=(
-        bool_flag("enable", "Begin."),
-        bool_flag("disable", "End."),
-        string_flag("reason", "Why, for others to read."),
-        string_flag("service", "ID of one service. Without it, the whole node is meant."),
-        *CLIENT_FLAGS,
-    ),
-)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.address import host_port
@@ -14,8 +14,30 @@ _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _ALL_SEGMENTS = "_all"
 
 
+@command(
+    bool_flag("detailed", "Show every tag of each node."),
+    bool_flag("wan", "Show the servers of all datacenters. The agent must be a server."),
+    string_flag("filter", "Show only the members that match this filter expression."),
+    string_flag("status", "Show only nodes whose status matches this expression.", ".*"),
+    string_flag(
+        "segment", "A feature of Consul Enterprise. The value is sent unchanged.", _ALL_SEGMENTS
+    ),
+    *CLIENT_FLAGS,
+)
 def run(parsed: Parsed) -> int:
-    """Prints the members. The exit status is 2 if no member matches."""
+    """Lists the agents of the datacenter and whether they are alive.
+
+    $ proconsul members
+
+    To show all tags, of which `proconsul` is the version that an agent runs:
+
+    $ proconsul members -detailed
+
+    To show the failed servers of all datacenters:
+
+    $ proconsul members -wan -status=failed
+    """
+    # The exit status is 2 if no member matches.
     with error_prefix("Failed to compile status regexp", re.error):
         pattern = re.compile(parsed["status"])
     query: dict[str, str] = {"segment": parsed["segment"]}
@@ -84,32 +106,3 @@ def _standard(member: dict[str, Any]) -> list[str]:
 def _detailed(member: dict[str, Any]) -> list[str]:
     tags = ",".join(f"{k}={v}" for k, v in sorted(member["Tags"].items()))
     return [member["Name"], _address(member), _status(member), tags]
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul members [options]
-
-  Lists the agents of the datacenter and whether they are alive.
-
-      $ proconsul members
-
-  To show all tags, of which `proconsul` is the version that an agent runs:
-
-      $ proconsul members -detailed
-
-  To show the failed servers of all datacenters:
-
-      $ proconsul members -wan -status=failed""",
-    run=run,
-    flags=(
-        bool_flag("detailed", "Show every tag of each node."),
-        bool_flag("wan", "Show the servers of all datacenters. The agent must be a server."),
-        string_flag("filter", "Show only the members that match this filter expression."),
-        string_flag("status", "Show only nodes whose status matches this expression.", ".*"),
-        string_flag(
-            "segment", "A feature of Consul Enterprise. The value is sent unchanged.", _ALL_SEGMENTS
-        ),
-        *CLIENT_FLAGS,
-    ),
-)

@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
 
 
-def _join(parsed: Parsed) -> int:
+@command(
+    bool_flag("wan", "Join a server to a server of another datacenter."),
+    *CLIENT_FLAGS,
+    usage="[options] address ...",
+)
+def join(parsed: Parsed) -> int:
+    """Makes a running agent join the cluster that one of the addresses belongs to. To
+    join at every start, set retry_join in the configuration.
+
+    $ proconsul join 10.0.0.1 10.0.0.2
+    """
     if not parsed.args:
         raise UsageError("At least one address to join must be specified.")
     client = connect(parsed)
@@ -25,87 +35,54 @@ def _join(parsed: Parsed) -> int:
     return 0
 
 
-def _leave(parsed: Parsed) -> int:
+@command(*CLIENT_FLAGS)
+def leave(parsed: Parsed) -> None:
+    """Makes the agent leave its cluster and stop. A server also leaves the quorum, so stop
+    it with a signal instead if you only want to restart it.
+
+    $ proconsul leave
+    """
     if parsed.args:
         raise UsageError(f"Error found unexpected args: [{' '.join(parsed.args)}]")
     with error_prefix("Error leaving"):
         connect(parsed).put("/v1/agent/leave")
     out("Graceful leave complete")
-    return 0
 
 
-def _force_leave(parsed: Parsed) -> int:
+@command(
+    bool_flag("prune", "Remove the member from the list altogether."),
+    bool_flag("wan", "Change only the pool of all datacenters' servers."),
+    *CLIENT_FLAGS,
+    usage="[options] name",
+)
+def force_leave(parsed: Parsed) -> None:
+    """Marks a failed member as "left", so that nobody tries to reach it any more. A
+    member that is alive joins again by itself.
+
+    $ proconsul force-leave n3
+
+    To remove it from the list of members immediately:
+
+    $ proconsul force-leave -prune n3
+
+    For a failed server of another datacenter, run this against a server:
+
+    $ proconsul force-leave -wan s1.dc2
+    """
     if len(parsed.args) != 1:
         raise UsageError("A single node name must be specified to force leave.")
     query = {name: "1" for name in ("prune", "wan") if parsed[name]}
     with error_prefix("Error force leaving"):
         connect(parsed).put(f"/v1/agent/force-leave/{parsed.args[0]}", query=query)
-    return 0
 
 
-def _reload(parsed: Parsed) -> int:
+@command(*CLIENT_FLAGS, usage="")
+def reload(parsed: Parsed) -> None:
+    """Makes the agent read its configuration and certificates again, as SIGHUP does.
+    Its log names the changes that need a restart.
+
+    $ proconsul reload
+    """
     with error_prefix("Error reloading"):
         connect(parsed).put("/v1/agent/reload")
     out("Configuration reload triggered")
-    return 0
-
-
-JOIN = Command(
-    usage="""
-Usage: proconsul join [options] address ...
-
-  Makes a running agent join the cluster that one of the addresses belongs to. To
-  join at every start, set retry_join in the configuration.
-
-      $ proconsul join 10.0.0.1 10.0.0.2""",
-    run=_join,
-    flags=(bool_flag("wan", "Join a server to a server of another datacenter."), *CLIENT_FLAGS),
-)
-
-LEAVE = Command(
-    usage="""
-Usage: proconsul leave [options]
-
-  Makes the agent leave its cluster and stop. A server also leaves the quorum, so stop
-  it with a signal instead if you only want to restart it.
-
-      $ proconsul leave""",
-    run=_leave,
-    flags=CLIENT_FLAGS,
-)
-
-FORCE_LEAVE = Command(
-    usage="""
-Usage: proconsul force-leave [options] name
-
-  Marks a failed member as "left", so that nobody tries to reach it any more. A
-  member that is alive joins again by itself.
-
-      $ proconsul force-leave n3
-
-  To remove it from the list of members immediately:
-
-      $ proconsul force-leave -prune n3
-
-  For a failed server of another datacenter, run this against a server:
-
-      $ proconsul force-leave -wan s1.dc2""",
-    run=_force_leave,
-    flags=(
-        bool_flag("prune", "Remove the member from the list altogether."),
-        bool_flag("wan", "Change only the pool of all datacenters' servers."),
-        *CLIENT_FLAGS,
-    ),
-)
-
-RELOAD = Command(
-    usage="""
-Usage: proconsul reload
-
-  Makes the agent read its configuration and certificates again, as SIGHUP does.
-  Its log names the changes that need a restart.
-
-      $ proconsul reload""",
-    run=_reload,
-    flags=CLIENT_FLAGS,
-)

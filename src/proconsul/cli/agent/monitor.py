@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    string_flag("log-level", "The lowest level that is shown.", "INFO"),
+    bool_flag("log-json", "Print one JSON object per line."),
+    *CLIENT_FLAGS,
+)
+def run(parsed: Parsed) -> int:
+    """Prints new lines of the agent's log until it is interrupted. The level does not
+    depend on the level of the agent's own log.
+
+    $ proconsul monitor -log-level=debug
+    """
     query = {"loglevel": parsed["log-level"]}
     if parsed["log-json"]:
         query["logjson"] = "true"
@@ -25,20 +35,3 @@ def _run(parsed: Parsed) -> int:
         "remote side has exited or crashed."
     )
     return 1
-
-
-MONITOR = Command(
-    usage="""
-Usage: proconsul monitor [options]
-
-  Prints new lines of the agent's log until it is interrupted. The level does not
-  depend on the level of the agent's own log.
-
-      $ proconsul monitor -log-level=debug""",
-    run=_run,
-    flags=(
-        string_flag("log-level", "The lowest level that is shown.", "INFO"),
-        bool_flag("log-json", "Print one JSON object per line."),
-        *CLIENT_FLAGS,
-    ),
-)

@@ -7,7 +7,7 @@ import gc
 from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION, VERSION
-from proconsul.cli.command import Command, err, out
+from proconsul.cli.command import command, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -17,8 +17,14 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError
 
 
+@command(*agent_flags())
 def run(parsed: Parsed) -> int:
-    """Runs until the agent ends, and returns its exit status."""
+    """Runs an agent until a signal or `proconsul leave` stops it. With -server it is a
+    server, otherwise a client.
+
+    $ proconsul agent -dev
+    $ proconsul agent -config-dir /etc/consul.d
+    """
     try:
         config, warnings = load_config(parsed.argv)
         node_id = resolve_node_id(config)
@@ -63,25 +69,22 @@ def _bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-COMMAND = Command(
-    usage="""
-Usage: proconsul agent [options]
-
-  Runs an agent until a signal or `proconsul leave` stops it. With -server it is a
-  server, otherwise a client.
-
-      $ proconsul agent -dev
-      $ proconsul agent -config-dir /etc/consul.d""",
-    run=run,
-    flags=agent_flags(),
+@command(
+    string_flag("config-format", "Read all files as 'hcl' or 'json', whatever their names are."),
+    bool_flag("quiet", "Print nothing if the configuration is valid."),
+    usage="[options] FILE_OR_DIRECTORY...",
 )
+def validate(parsed: Parsed) -> None:
+    """Checks configuration files as the agent does when it starts, without starting
+    one. All files that the agent gets must be given together.
 
+    $ proconsul validate /etc/proconsul
+    $ proconsul validate common.hcl server.hcl
 
-def _validate(parsed: Parsed) -> int:
-    """Checks the files. The exit status is 1 if an agent would refuse them."""
-    from proconsul.config.load import load_config
-    from proconsul.util.errors import ConfigError
-
+    Files that the configuration names, such as certificates, need not be on this
+    machine: what is missing here is a warning.
+    """
+    # The exit status is 1 if an agent would refuse them.
     if not parsed.args:
         raise CommandError("Must specify at least one config file or directory")
     format_ = parsed["config-format"]
@@ -96,26 +99,3 @@ def _validate(parsed: Parsed) -> int:
         for warning in loaded.warnings:
             err(warning)
         out("Configuration is valid!")
-    return 0
-
-
-VALIDATE = Command(
-    usage="""
-Usage: proconsul validate [options] FILE_OR_DIRECTORY...
-
-  Checks configuration files as the agent does when it starts, without starting
-  one. All files that the agent gets must be given together.
-
-      $ proconsul validate /etc/proconsul
-      $ proconsul validate common.hcl server.hcl
-
-  Files that the configuration names, such as certificates, need not be on this
-  machine: what is missing here is a warning.""",
-    run=_validate,
-    flags=(
-        string_flag(
-            "config-format", "Read all files as 'hcl' or 'json', whatever their names are."
-        ),
-        bool_flag("quiet", "Print nothing if the configuration is valid."),
-    ),
-)

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from proconsul import CONSUL_VERSION, VERSION
-from proconsul.cli.command import FORMAT_FLAG, Command, out, wants_json
+from proconsul.cli.command import FORMAT_FLAG, command, out, wants_json
 from proconsul.config.goflags import Parsed
 
 
-def run(parsed: Parsed) -> int:
-    """Prints the versions. The first line is the same as Consul's, since programs parse it."""
+@command(FORMAT_FLAG)
+def run(parsed: Parsed) -> None:
+    """Prints the version, and the version of Consul whose API it has.
+
+    $ proconsul version
+    $ proconsul version -format=json
+    """
+    # The first line is the same as Consul's, since programs parse it.
     if wants_json(parsed):
         import json
 
@@ -22,17 +28,3 @@ def run(parsed: Parsed) -> int:
             "Protocol 2 spoken by default, understands 2 to 3 (agent will automatically use"
             " protocol >2 when speaking to compatible agents)\n"
         )
-    return 0
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul version [options]
-
-  Prints the version, and the version of Consul whose API it has.
-
-      $ proconsul version
-      $ proconsul version -format=json""",
-    run=run,
-    flags=(FORMAT_FLAG,),
-)

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from proconsul.cli.children import exit_text, signals_forwarded, start
-from proconsul.cli.command import API_FLAGS, Command, connect, err, out_bytes
+from proconsul.cli.command import API_FLAGS, command, connect, err, out_bytes
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
@@ -49,7 +49,35 @@ def _watch(parsed: Parsed) -> WatchPlan:
     return watch
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    string_flag(
+        "type", "What to watch: key, keyprefix, services, nodes, service, checks or event."
+    ),
+    string_flag("key", "The key, for type key."),
+    string_flag("prefix", "The prefix of keys, for type keyprefix."),
+    string_flag("service", "The service, for types service and checks."),
+    strings_flag("tag", "A tag that the service must have, for type service. May be repeated."),
+    string_flag("passingonly", "With true, only healthy instances, for type service."),
+    string_flag("state", "The state of checks, for type checks."),
+    string_flag("name", "The name of events, for type event."),
+    string_flag("filter", "A filter expression, for types services, nodes, service and checks."),
+    bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
+    WAIT_FLAG,
+    *API_FLAGS,
+    usage="[options] [child...]",
+)
+def run(parsed: Parsed) -> None:
+    """Waits for changes of nodes, services, checks, keys or events. Each time it runs a
+    command that gets the new state as JSON on its standard input, and its index in
+    CONSUL_INDEX.
+
+    $ proconsul watch -type=service -service=web ./update-proxy.sh
+    $ proconsul watch -type=keyprefix -prefix=web/ ./reload.sh
+
+    Without a command it prints the state once:
+
+    $ proconsul watch -type=nodes
+    """
     if not parsed["type"]:
         raise UsageError("Watch type must be specified")
     watch = _watch(parsed)
@@ -72,10 +100,10 @@ def _run(parsed: Parsed) -> int:
                 continue
             if not parsed.args:
                 out_bytes(msgspec.json.format(to_json(state), indent=4))
-                return 0
+                return
             _handle(parsed, state, index)
     except KeyboardInterrupt:
-        return 0
+        return
 
 
 def _report(watch: WatchPlan, error: CommandError) -> None:
@@ -100,39 +128,3 @@ def _handle(parsed: Parsed, state: Any, index: int) -> None:
         child.communicate(to_json(state) + b"\n")
     if problem := exit_text(child):
         raise CommandError(f"Error executing handler: {problem}")
-
-
-WATCH = Command(
-    usage="""
-Usage: proconsul watch [options] [child...]
-
-  Waits for changes of nodes, services, checks, keys or events. Each time it runs a
-  command that gets the new state as JSON on its standard input, and its index in
-  CONSUL_INDEX.
-
-      $ proconsul watch -type=service -service=web ./update-proxy.sh
-      $ proconsul watch -type=keyprefix -prefix=web/ ./reload.sh
-
-  Without a command it prints the state once:
-
-      $ proconsul watch -type=nodes""",
-    run=_run,
-    flags=(
-        string_flag(
-            "type", "What to watch: key, keyprefix, services, nodes, service, checks or event."
-        ),
-        string_flag("key", "The key, for type key."),
-        string_flag("prefix", "The prefix of keys, for type keyprefix."),
-        string_flag("service", "The service, for types service and checks."),
-        strings_flag("tag", "A tag that the service must have, for type service. May be repeated."),
-        string_flag("passingonly", "With true, only healthy instances, for type service."),
-        string_flag("state", "The state of checks, for type checks."),
-        string_flag("name", "The name of events, for type event."),
-        string_flag(
-            "filter", "A filter expression, for types services, nodes, service and checks."
-        ),
-        bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
-        WAIT_FLAG,
-        *API_FLAGS,
-    ),
-)

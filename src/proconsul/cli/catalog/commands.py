@@ -7,8 +7,8 @@ from typing import Any
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,
-    Command,
     columnize,
+    command,
     connect,
     err,
     load_data,
@@ -17,6 +17,8 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+
+_META = strings_flag("node-meta", "Only nodes with this `key=value`. May be given several times.")
 
 
 def _no_arguments(parsed: Parsed) -> None:
@@ -32,16 +34,33 @@ def _query(parsed: Parsed, *names: str) -> dict[str, Any]:
     return query
 
 
-def _datacenters(parsed: Parsed) -> int:
+@command(*API_FLAGS)
+def datacenters(parsed: Parsed) -> None:
+    """Lists all datacenters, the nearest first.
+
+    $ proconsul catalog datacenters
+    """
     _no_arguments(parsed)
     with error_prefix("Error listing datacenters"):
         found = connect(parsed).get("/v1/catalog/datacenters")
     for datacenter in found:
         out(datacenter)
-    return 0
 
 
-def _nodes(parsed: Parsed) -> int:
+@command(
+    bool_flag("detailed", "Show addresses and metadata, too."),
+    string_flag("filter", "Filter to use with the request."),
+    string_flag("near", "Sort by the distance from this node. _agent is the agent's own node."),
+    _META,
+    string_flag("service", "Only nodes that provide this service."),
+    *API_FLAGS,
+)
+def list_nodes(parsed: Parsed) -> None:
+    """Lists the nodes of a datacenter, by default the agent's own.
+
+    $ proconsul catalog nodes -datacenter=dc2
+    $ proconsul catalog nodes -service=web -near=_agent
+    """
     _no_arguments(parsed)
     query = _query(parsed, "near")
     if parsed["filter"]:
@@ -53,7 +72,7 @@ def _nodes(parsed: Parsed) -> int:
         nodes = connect(parsed).get(path, query) or []
     if not nodes:
         err("No nodes match the given query - try expanding your search.")
-        return 0
+        return
     head = ["Node", "ID", "Address", "DC"]
     if parsed["detailed"]:
         meta_key = "NodeMeta" if service else "Meta"
@@ -69,14 +88,24 @@ def _nodes(parsed: Parsed) -> int:
             [n["Node"], n["ID"].partition("-")[0], n["Address"], n["Datacenter"]] for n in nodes
         ]
     out(columnize(rows))
-    return 0
 
 
 def _key_values(values: dict[str, str] | None) -> str:
     return ", ".join(f"{k}={v}" for k, v in sorted((values or {}).items()))
 
 
-def _services(parsed: Parsed) -> int:
+@command(
+    string_flag("node", "Only services of this node (id or name)."),
+    _META,
+    bool_flag("tags", "Show the tags beside each service."),
+    *NAMESPACED_FLAGS,
+)
+def list_services(parsed: Parsed) -> None:
+    """Lists the services of a datacenter, by default the agent's own.
+
+    $ proconsul catalog services -tags
+    $ proconsul catalog services -node=n1
+    """
     _no_arguments(parsed)
     client, node, query = connect(parsed), parsed["node"], _query(parsed)
     services: dict[str, list[str]] = {}
@@ -90,7 +119,7 @@ def _services(parsed: Parsed) -> int:
             services = client.get("/v1/catalog/services", query) or {}
     if not services:
         err("No services match the given query - try expanding your search.")
-        return 0
+        return
     width = max(map(len, services)) + 6
     lines = [
         f"{name:<{width}}{','.join(sorted(tags or ()))}" if parsed["tags"] else name
@@ -98,54 +127,3 @@ def _services(parsed: Parsed) -> int:
     ]
     text = "\n".join(lines)
     out(text.strip() if parsed["tags"] else text)
-    return 0
-
-
-_META = strings_flag("node-meta", "Only nodes with this `key=value`. May be given several times.")
-
-DATACENTERS = Command(
-    usage="""
-Usage: proconsul catalog datacenters [options]
-
-  Lists all datacenters, the nearest first.
-
-      $ proconsul catalog datacenters""",
-    run=_datacenters,
-    flags=API_FLAGS,
-)
-
-NODES = Command(
-    usage="""
-Usage: proconsul catalog nodes [options]
-
-  Lists the nodes of a datacenter, by default the agent's own.
-
-      $ proconsul catalog nodes -datacenter=dc2
-      $ proconsul catalog nodes -service=web -near=_agent""",
-    run=_nodes,
-    flags=(
-        bool_flag("detailed", "Show addresses and metadata, too."),
-        string_flag("filter", "Filter to use with the request."),
-        string_flag("near", "Sort by the distance from this node. _agent is the agent's own node."),
-        _META,
-        string_flag("service", "Only nodes that provide this service."),
-        *API_FLAGS,
-    ),
-)
-
-SERVICES = Command(
-    usage="""
-Usage: proconsul catalog services [options]
-
-  Lists the services of a datacenter, by default the agent's own.
-
-      $ proconsul catalog services -tags
-      $ proconsul catalog services -node=n1""",
-    run=_services,
-    flags=(
-        string_flag("node", "Only services of this node (id or name)."),
-        _META,
-        bool_flag("tags", "Show the tags beside each service."),
-        *NAMESPACED_FLAGS,
-    ),
-)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.gocase import equal_fold
@@ -14,7 +14,21 @@ from proconsul.util.goquote import go_quote
 Pair = tuple[dict[str, Any] | None, dict[str, Any] | None]
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    bool_flag("wan", "Use the servers' coordinates in the WAN pool."),
+    *CLIENT_FLAGS,
+    usage="[options] node1 [node2]",
+)
+def run(parsed: Parsed) -> None:
+    """Estimates the round trip time between two nodes. Without a second node it is the
+    time between the node and the agent.
+
+    $ proconsul rtt n1 n2
+
+    Between servers of different datacenters:
+
+    $ proconsul rtt -wan s1.dc1 s1.dc2
+    """
     nodes = list(parsed.args)
     if not 1 <= len(nodes) <= 2:
         raise UsageError("One or two node names must be specified")
@@ -36,7 +50,6 @@ def _run(parsed: Parsed) -> int:
         f"Estimated {nodes[0]} <-> {nodes[1]} rtt: {_distance_ms(*pair):.3f} ms "
         f"(using {source} coordinates)"
     )
-    return 0
 
 
 def _wan(client: Client, nodes: list[str]) -> Pair:
@@ -79,20 +92,3 @@ def _distance_ms(first: dict[str, Any] | None, second: dict[str, Any] | None) ->
 
     seconds = position(first).distance_to(position(second))
     return int(seconds * 1e9) / 1e6  # like Go, which has whole nanoseconds
-
-
-RTT = Command(
-    usage="""
-Usage: proconsul rtt [options] node1 [node2]
-
-  Estimates the round trip time between two nodes. Without a second node it is the
-  time between the node and the agent.
-
-      $ proconsul rtt n1 n2
-
-  Between servers of different datacenters:
-
-      $ proconsul rtt -wan s1.dc1 s1.dc2""",
-    run=_run,
-    flags=(bool_flag("wan", "Use the servers' coordinates in the WAN pool."), *CLIENT_FLAGS),
-)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, err, out, pairs
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.util.address import is_ip
@@ -24,7 +24,26 @@ def _from_files(paths: Sequence[str]) -> list[dict[str, Any]]:
     return [dict(body) for body in loaded.config.service_definitions]
 
 
-def _register(parsed: Parsed) -> int:
+@command(
+    string_flag("address", "Address of the service."),
+    string_flag("id", "ID of the service. Default: its name."),
+    string_flag("kind", "Kind of the service, such as mesh-gateway."),
+    strings_flag("meta", "Metadata, as key=value. May be given several times."),
+    string_flag("name", "Name of the service."),
+    int_flag("port", "Port of the service."),
+    string_flag("socket", "Path of the service's Unix socket, instead of address and port."),
+    strings_flag("tag", "A tag. May be given several times."),
+    strings_flag("tagged-address", "A tagged address, as key=host:port. May be repeated."),
+    *NAMESPACED_FLAGS,
+    usage="[options] [FILE...]",
+)
+def register(parsed: Parsed) -> None:
+    """Registers services with the local agent, from configuration files (HCL or JSON) or
+    from options. They stay until they are deregistered.
+
+    $ proconsul services register web.json
+    $ proconsul services register -name=web -port=8080 -tag=v2
+    """
     if not parsed.args and not parsed["name"]:
         raise CommandError("Service registration requires at least one argument or flags.")
     if parsed.args and parsed["name"]:
@@ -38,7 +57,6 @@ def _register(parsed: Parsed) -> int:
         with error_prefix(f'Error registering service "{body["Name"]}"'):
             client.put_json("/v1/agent/service/register", body)
         out(f"Registered service: {body['Name']}")
-    return 0
 
 
 def _check_address(address: str) -> None:
@@ -76,7 +94,13 @@ def _address(text: str) -> dict[str, Any]:
         raise CommandError(f"Invalid Tagged Address: {text}") from None
 
 
-def _deregister(parsed: Parsed) -> int:
+@command(string_flag("id", "ID of the service."), *NAMESPACED_FLAGS, usage="[options] [FILE...]")
+def deregister(parsed: Parsed) -> None:
+    """Removes services from the agent that they were registered with.
+
+    $ proconsul services deregister -id=web
+    $ proconsul services deregister web.json
+    """
     if not parsed.args and not parsed["id"]:
         raise CommandError("Service deregistration requires at least one argument or -id.")
     if parsed.args and parsed["id"]:
@@ -88,41 +112,3 @@ def _deregister(parsed: Parsed) -> int:
         with error_prefix(f'Error deregistering service "{name}"'):
             client.put(f"/v1/agent/service/deregister/{name}")
         out(f"Deregistered service: {name}")
-    return 0
-
-
-REGISTER = Command(
-    usage="""
-Usage: proconsul services register [options] [FILE...]
-
-  Registers services with the local agent, from configuration files (HCL or JSON) or
-  from options. They stay until they are deregistered.
-
-      $ proconsul services register web.json
-      $ proconsul services register -name=web -port=8080 -tag=v2""",
-    run=_register,
-    flags=(
-        string_flag("address", "Address of the service."),
-        string_flag("id", "ID of the service. Default: its name."),
-        string_flag("kind", "Kind of the service, such as mesh-gateway."),
-        strings_flag("meta", "Metadata, as key=value. May be given several times."),
-        string_flag("name", "Name of the service."),
-        int_flag("port", "Port of the service."),
-        string_flag("socket", "Path of the service's Unix socket, instead of address and port."),
-        strings_flag("tag", "A tag. May be given several times."),
-        strings_flag("tagged-address", "A tagged address, as key=host:port. May be repeated."),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-DEREGISTER = Command(
-    usage="""
-Usage: proconsul services deregister [options] [FILE...]
-
-  Removes services from the agent that they were registered with.
-
-      $ proconsul services deregister -id=web
-      $ proconsul services deregister web.json""",
-    run=_deregister,
-    flags=(string_flag("id", "ID of the service."), *NAMESPACED_FLAGS),
-)

@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import API_FLAGS, CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import API_FLAGS, CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.reports import decode_report
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
@@ -45,7 +45,14 @@ def _show(status: RotationStatus) -> None:
         out(_LEFT_BEHIND)
 
 
-def _status(parsed: Parsed) -> int:
+@command(*CLIENT_FLAGS)
+def show_status(parsed: Parsed) -> int:
+    """Shows the roots of the agents' managed CA, the phase of a rotation, and the agents and
+    datacenters that have not followed. If there are any, the exit status is 2. It needs
+    operator = "read".
+
+    $ proconsul tls ca status
+    """
     with error_prefix("Error reading the agents' CA"):
         status = decode_report(connect(parsed).get(PATH), RotationStatus)
     out(_PHASES[status.phase])
@@ -53,7 +60,23 @@ def _status(parsed: Parsed) -> int:
     return 2 if status.waiting or status.skipped else 0
 
 
-def _rotate(parsed: Parsed) -> int:
+@command(
+    *CLIENT_FLAGS,
+    bool_flag("detach", "Start the rotation, and do not wait for its end."),
+    strings_flag("skip", "A DATACENTER or DATACENTER/NODE not to wait for. May be repeated."),
+    duration_flag("timeout", "How long to follow the rotation.", 600.0),
+)
+def rotate(parsed: Parsed) -> None:
+    """Replaces the agents' managed CA, and the key and certificate of every agent, in all
+    datacenters and without restarts. The servers do the work. If a rotation is in progress,
+    the command follows that one. It needs operator = "write".
+
+    $ proconsul tls ca rotate
+
+    It waits for every agent. To go on without a dead agent and a dead datacenter:
+
+    $ proconsul tls ca rotate -skip dc1/web7 -skip dc3
+    """
     client, skip = connect(parsed), ",".join(parsed["skip"])
     with error_prefix("Error rotating the agents' CA"):
         status = decode_report(client.get(PATH), RotationStatus)
@@ -67,14 +90,13 @@ def _rotate(parsed: Parsed) -> int:
                 client.put(f"{PATH}/rotate", query={"skip": skip})
             out("Resuming the rotation that is in progress.")
     if parsed["detach"]:
-        return 0
+        return
     old = status.roots[:-1] if status.phase != "stable" else status.roots
     status = _follow(client, time.monotonic() + parsed["timeout"])
     if status.roots[0] in old:
         raise CommandError("The rotation was lost by a promotion or a restore. Run it again.")
     out("The rotation is complete. The old root and its intermediates are no longer trusted.")
     _show(status)
-    return 0
 
 
 def _follow(client: Client, deadline: float) -> RotationStatus:
@@ -109,7 +131,13 @@ def _follow(client: Client, deadline: float) -> RotationStatus:
         time.sleep(POLL_S)
 
 
-def _revoke(parsed: Parsed) -> int:
+@command(*API_FLAGS, string_flag("node", "The name of the agent."))
+def revoke(parsed: Parsed) -> None:
+    """Stops the managed CA from renewing the certificate of a lost or retired machine. Only a
+    new invitation lets it in again. It needs operator = "write".
+
+    $ proconsul tls cert revoke -node web7
+    """
     if not parsed["node"]:
         raise UsageError("Must specify the agent with -node")
     with error_prefix("Error revoking the agent"):
@@ -118,52 +146,3 @@ def _revoke(parsed: Parsed) -> int:
         f"{parsed['node']} gets no further certificate. Its present one is accepted until it expires,"
         " or until you run `proconsul tls ca rotate`."
     )
-    return 0
-
-
-STATUS = Command(
-    usage="""
-Usage: proconsul tls ca status [options]
-
-  Shows the roots of the agents' managed CA, the phase of a rotation, and the agents and
-  datacenters that have not followed. If there are any, the exit status is 2. It needs
-  operator = "read".
-
-      $ proconsul tls ca status""",
-    run=_status,
-    flags=CLIENT_FLAGS,
-)
-
-ROTATE = Command(
-    usage="""
-Usage: proconsul tls ca rotate [options]
-
-  Replaces the agents' managed CA, and the key and certificate of every agent, in all
-  datacenters and without restarts. The servers do the work. If a rotation is in progress,
-  the command follows that one. It needs operator = "write".
-
-      $ proconsul tls ca rotate
-
-  It waits for every agent. To go on without a dead agent and a dead datacenter:
-
-      $ proconsul tls ca rotate -skip dc1/web7 -skip dc3""",
-    run=_rotate,
-    flags=(
-        *CLIENT_FLAGS,
-        bool_flag("detach", "Start the rotation, and do not wait for its end."),
-        strings_flag("skip", "A DATACENTER or DATACENTER/NODE not to wait for. May be repeated."),
-        duration_flag("timeout", "How long to follow the rotation.", 600.0),
-    ),
-)
-
-REVOKE = Command(
-    usage="""
-Usage: proconsul tls cert revoke [options]
-
-  Stops the managed CA from renewing the certificate of a lost or retired machine. Only a
-  new invitation lets it in again. It needs operator = "write".
-
-      $ proconsul tls cert revoke -node web7""",
-    run=_revoke,
-    flags=(*API_FLAGS, string_flag("node", "The name of the agent.")),
-)

@@ -9,7 +9,7 @@ from itertools import compress
 
 from msgspec.structs import replace
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, findings, printable, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
@@ -18,7 +18,21 @@ from proconsul.domain.enrolment.held_certificates import KINDS, TOKEN
 from proconsul.util.goduration import parse_duration_ns
 
 
-def _list(parsed: Parsed) -> int:
+@command(
+    string_flag("within", "List only what expires within this time, such as 720h."),
+    strings_flag("kind", f"List only this kind: {', '.join(KINDS)}. May be repeated."),
+    bool_flag("json", "Print the report as JSON."),
+    *CLIENT_FLAGS,
+    failed=2,
+)
+def list_all(parsed: Parsed) -> int:
+    """Lists the certificates and expiring tokens of all datacenters, soonest first, and shows
+    how far a rotation of the mesh's root has come. The exit status is 1 if a listed
+    certificate has expired or ends soon, else 2 if the list is incomplete, and else 0.
+
+    $ proconsul certificates
+    $ proconsul certificates -within 720h -kind server
+    """
     if parsed.args:
         raise UsageError("This command takes no arguments; select rows with -kind and -within")
     kinds, horizon = set(parsed["kind"] or KINDS), _horizon(parsed["within"])
@@ -72,24 +86,3 @@ def _row(row: Expiring) -> list[str]:
 def _rotation(row: Rotation) -> list[str]:
     follows = {True: "yes", False: "no", None: "unknown"}[row.follows_primary]
     return [row.datacenter, row.active_root, follows, f"{row.renewed} of {row.leaves}"]
-
-
-COMMAND: Command = Command(
-    usage="""
-Usage: proconsul certificates [options]
-
-  Lists the certificates and expiring tokens of all datacenters, soonest first, and shows
-  how far a rotation of the mesh's root has come. The exit status is 1 if a listed
-  certificate has expired or ends soon, else 2 if the list is incomplete, and else 0.
-
-      $ proconsul certificates
-      $ proconsul certificates -within 720h -kind server""",
-    run=_list,
-    failed=2,
-    flags=(
-        string_flag("within", "List only what expires within this time, such as 720h."),
-        strings_flag("kind", f"List only this kind: {', '.join(KINDS)}. May be repeated."),
-        bool_flag("json", "Print the report as JSON."),
-        *CLIENT_FLAGS,
-    ),
-)

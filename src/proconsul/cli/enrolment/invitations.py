@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.config.goflags import (
@@ -20,8 +20,28 @@ from proconsul.domain.enrolment.invitations import CreatedInvitation, Invitation
 _PATH = "/v1/operator/federation/invitation"
 
 
-def _invite(parsed: Parsed) -> int:
-    datacenter = only_argument(INVITE, parsed, "datacenter")
+@command(
+    strings_flag(
+        "role", "server, gateway or client. May be repeated. Default: server and gateway."
+    ),
+    uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
+    string_flag("ttl", "How long the invitation is valid. Default: 1h."),
+    uint_flag(
+        "servers",
+        "How many servers a new datacenter awaits before it elects a leader. Default: 1.",
+    ),
+    *CLIENT_FLAGS,
+    usage="[options] DATACENTER",
+)
+def invite(parsed: Parsed) -> None:
+    """Prints a line with which machines join a new or existing datacenter, by
+    "proconsul setup -join". It is a secret, and is shown only once. The command needs
+    acl:write and operator:write.
+
+    $ proconsul federation invite dc2
+    $ proconsul federation invite -role client -uses 20 -ttl 8h dc1
+    """
+    datacenter = only_argument(parsed, "datacenter")
     body = {
         "Datacenter": datacenter,
         "Roles": [role for value in parsed["role"] for role in value.split(",")],
@@ -38,10 +58,14 @@ def _invite(parsed: Parsed) -> int:
     )
     for warning in created.warnings:
         err(f"==> Warning: {warning}")
-    return 0
 
 
-def _list(parsed: Parsed) -> int:
+@command(bool_flag("json", "Print the list as JSON."), *CLIENT_FLAGS)
+def list_all(parsed: Parsed) -> None:
+    """Lists the invitations, and the nodes that have joined with each. It needs acl:read.
+
+    $ proconsul federation invitations
+    """
     if parsed.args:
         raise UsageError("This command takes no arguments")
     with error_prefix("Error listing invitations"):
@@ -52,7 +76,6 @@ def _list(parsed: Parsed) -> int:
         cells = map(_row, decode_report(rows, list[InvitationSummary]))
         head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Nodes"]
         out("".join(table(head, cells)) or "There are no invitations.")
-    return 0
 
 
 def _row(row: InvitationSummary) -> list[str]:
@@ -61,58 +84,16 @@ def _row(row: InvitationSummary) -> list[str]:
     return [row.id, row.datacenter, roles, row.status, used, row.expires, nodes]
 
 
-def _revoke(parsed: Parsed) -> int:
-    invitation_id = only_argument(REVOKE, parsed, "ID")
+@command(*CLIENT_FLAGS, usage="[options] ID")
+def revoke(parsed: Parsed) -> None:
+    """Revokes an invitation. Machines that have joined keep their access. It needs acl:write.
+
+    $ proconsul federation revoke 3f9a1c07b2e4
+    """
+    invitation_id = only_argument(parsed, "ID")
     # The line itself must not become part of a URL, which the agent would log.
     if not re.fullmatch(r"[0-9a-f]+", invitation_id):
         raise UsageError("Give the ID that `proconsul federation invitations` shows")
     with error_prefix("Error revoking the invitation"):
         connect(parsed).delete(f"{_PATH}/{invitation_id}")
     out(f"Revoked invitation {invitation_id}. Machines that have joined keep their access.")
-    return 0
-
-
-INVITE: Command = Command(
-    usage="""
-Usage: proconsul federation invite [options] DATACENTER
-
-  Prints a line with which machines join a new or existing datacenter, by
-  "proconsul setup -join". It is a secret, and is shown only once. The command needs
-  acl:write and operator:write.
-
-      $ proconsul federation invite dc2
-      $ proconsul federation invite -role client -uses 20 -ttl 8h dc1""",
-    run=_invite,
-    flags=(
-        strings_flag(
-            "role", "server, gateway or client. May be repeated. Default: server and gateway."
-        ),
-        uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
-        string_flag("ttl", "How long the invitation is valid. Default: 1h."),
-        uint_flag(
-            "servers",
-            "How many servers a new datacenter awaits before it elects a leader. Default: 1.",
-        ),
-        *CLIENT_FLAGS,
-    ),
-)
-LIST = Command(
-    usage="""
-Usage: proconsul federation invitations [options]
-
-  Lists the invitations, and the nodes that have joined with each. It needs acl:read.
-
-      $ proconsul federation invitations""",
-    run=_list,
-    flags=(bool_flag("json", "Print the list as JSON."), *CLIENT_FLAGS),
-)
-REVOKE: Command = Command(
-    usage="""
-Usage: proconsul federation revoke [options] ID
-
-  Revokes an invitation. Machines that have joined keep their access. It needs acl:write.
-
-      $ proconsul federation revoke 3f9a1c07b2e4""",
-    run=_revoke,
-    flags=CLIENT_FLAGS,
-)

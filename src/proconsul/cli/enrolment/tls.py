@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from proconsul.cli.command import Command, out
+from proconsul.cli.command import command, out
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 
@@ -19,7 +19,28 @@ _WARNING = """==> WARNING: Server Certificates grants authority to become a
     that are not server nodes. Store them as securely as CA keys."""
 
 
-def _ca_create(parsed: Parsed) -> int:
+@command(
+    strings_flag(
+        "additional-name-constraint",
+        "A further DNS name that the CA may sign for, with -name-constraint. May be repeated.",
+    ),
+    string_flag("cluster-id", "Adds the URI spiffe://ID.DOMAIN to the certificate."),
+    string_flag("common-name", "Name of the CA. Default: Consul Agent CA and a number."),
+    int_flag("days", "Days that the CA is valid for. Defaults to 5 years.", 1825),
+    string_flag("domain", "Domain of the cluster.", "consul"),
+    bool_flag(
+        "name-constraint",
+        "Let the CA sign only for -domain, localhost and -additional-name-constraint.",
+    ),
+)
+def ca_create(parsed: Parsed) -> None:
+    """Creates the CA for TLS between agents, in the current directory. Its key signs new
+    certificates: keep it in a safe place, since no agent needs it.
+
+    $ proconsul tls ca create
+    ==> Saved consul-agent-ca.pem
+    ==> Saved consul-agent-ca-key.pem
+    """
     from proconsul.pki import certs
 
     domain, days = parsed["domain"], _days(parsed)
@@ -36,7 +57,6 @@ def _ca_create(parsed: Parsed) -> int:
             days=days, name_constraints=constraints, common_name=parsed["common-name"], uri=uri
         )
     _save(ca, certificate, key)
-    return 0
 
 
 def _days(parsed: Parsed) -> int:
@@ -62,7 +82,38 @@ def _read(path: str, what: str) -> bytes:
         return Path(path).read_bytes()
 
 
-def _cert_create(parsed: Parsed) -> int:
+@command(
+    strings_flag("additional-dnsname", "A further DNS name. localhost is always included."),
+    strings_flag("additional-ipaddress", "A further address. 127.0.0.1 is always included."),
+    string_flag("ca", "The CA's certificate.", "#DOMAIN#-agent-ca.pem"),
+    bool_flag("cli", "A certificate for the command line."),
+    bool_flag("client", "A certificate for a client agent."),
+    int_flag("days", "Days that the certificate is valid for. Defaults to 1 year.", 365),
+    string_flag("dc", "The datacenter.", "dc1"),
+    string_flag("domain", "Domain of the cluster.", "consul"),
+    string_flag("key", "The CA's key.", "#DOMAIN#-agent-ca-key.pem"),
+    string_flag(
+        "node",
+        "With -server: adds the name <node>.server.<dc>.<domain>, which federation through mesh"
+        " gateways needs.",
+    ),
+    bool_flag("server", "A certificate for a server agent."),
+)
+def cert_create(parsed: Parsed) -> None:
+    """Creates a certificate and its key, signed by the CA in the current directory.
+
+    For a server, with the name that federation through gateways needs:
+
+    $ proconsul tls cert create -server -dc dc1 -node s1
+    ==> Using consul-agent-ca.pem and consul-agent-ca-key.pem
+    ==> Saved dc1-server-consul-0.pem
+    ==> Saved dc1-server-consul-0-key.pem
+
+    For a client agent, and for the command line:
+
+    $ proconsul tls cert create -client -dc dc1
+    $ proconsul tls cert create -cli
+    """
     from proconsul.pki import certs
 
     for name in ("ca", "key"):
@@ -96,7 +147,6 @@ def _cert_create(parsed: Parsed) -> int:
     except (certs.SigningError, ValueError) as error:
         raise CommandError(str(error)) from None
     _save(pair, certificate, key)
-    return 0
 
 
 def _free_names(prefix: str) -> tuple[Path, Path]:
@@ -106,68 +156,3 @@ def _free_names(prefix: str) -> tuple[Path, Path]:
         if not certificate.exists() and not key.exists():
             return certificate, key
     raise CommandError("Could not find a filename that doesn't already exist")
-
-
-CA_CREATE = Command(
-    usage="""
-Usage: proconsul tls ca create [options]
-
-  Creates the CA for TLS between agents, in the current directory. Its key signs new
-  certificates: keep it in a safe place, since no agent needs it.
-
-      $ proconsul tls ca create
-      ==> Saved consul-agent-ca.pem
-      ==> Saved consul-agent-ca-key.pem""",
-    run=_ca_create,
-    flags=(
-        strings_flag(
-            "additional-name-constraint",
-            "A further DNS name that the CA may sign for, with -name-constraint. May be repeated.",
-        ),
-        string_flag("cluster-id", "Adds the URI spiffe://ID.DOMAIN to the certificate."),
-        string_flag("common-name", "Name of the CA. Default: Consul Agent CA and a number."),
-        int_flag("days", "Days that the CA is valid for. Defaults to 5 years.", 1825),
-        string_flag("domain", "Domain of the cluster.", "consul"),
-        bool_flag(
-            "name-constraint",
-            "Let the CA sign only for -domain, localhost and -additional-name-constraint.",
-        ),
-    ),
-)
-
-CERT_CREATE = Command(
-    usage="""
-Usage: proconsul tls cert create [options]
-
-  Creates a certificate and its key, signed by the CA in the current directory.
-
-  For a server, with the name that federation through gateways needs:
-
-      $ proconsul tls cert create -server -dc dc1 -node s1
-      ==> Using consul-agent-ca.pem and consul-agent-ca-key.pem
-      ==> Saved dc1-server-consul-0.pem
-      ==> Saved dc1-server-consul-0-key.pem
-
-  For a client agent, and for the command line:
-
-      $ proconsul tls cert create -client -dc dc1
-      $ proconsul tls cert create -cli""",
-    run=_cert_create,
-    flags=(
-        strings_flag("additional-dnsname", "A further DNS name. localhost is always included."),
-        strings_flag("additional-ipaddress", "A further address. 127.0.0.1 is always included."),
-        string_flag("ca", "The CA's certificate.", "#DOMAIN#-agent-ca.pem"),
-        bool_flag("cli", "A certificate for the command line."),
-        bool_flag("client", "A certificate for a client agent."),
-        int_flag("days", "Days that the certificate is valid for. Defaults to 1 year.", 365),
-        string_flag("dc", "The datacenter.", "dc1"),
-        string_flag("domain", "Domain of the cluster.", "consul"),
-        string_flag("key", "The CA's key.", "#DOMAIN#-agent-ca-key.pem"),
-        string_flag(
-            "node",
-            "With -server: adds the name <node>.server.<dc>.<domain>, which federation through mesh"
-            " gateways needs.",
-        ),
-        bool_flag("server", "A certificate for a server agent."),
-    ),
-)

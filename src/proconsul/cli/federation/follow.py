@@ -4,12 +4,23 @@ from __future__ import annotations
 
 import json
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.config.goflags import Parsed
 
 
-def _follow(parsed: Parsed) -> int:
+@command(*CLIENT_FLAGS)
+def follow(parsed: Parsed) -> None:
+    """A secondary datacenter stops replicating when another cluster answers as its primary,
+    for example one that lost its data. This command accepts that cluster. The intentions,
+    config entries, policies, roles, global tokens and CA of the agent's datacenter are then
+    REPLACED by those of the new primary. It needs operator = "write".
+
+    Do not run it if you will restore the primary: replication then continues by itself.
+
+    $ proconsul snapshot save before.snap
+    $ proconsul federation follow-primary
+    """
     with error_prefix("Error following the primary datacenter"):
         result = connect(parsed).put("/v1/operator/federation/follow-primary")
     if json.loads(result)["Changed"]:
@@ -19,22 +30,3 @@ def _follow(parsed: Parsed) -> int:
         )
     else:
         out("This datacenter already follows the cluster that answers as its primary.")
-    return 0
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul federation follow-primary [options]
-
-  A secondary datacenter stops replicating when another cluster answers as its primary,
-  for example one that lost its data. This command accepts that cluster. The intentions,
-  config entries, policies, roles, global tokens and CA of the agent's datacenter are then
-  REPLACED by those of the new primary. It needs operator = "write".
-
-  Do not run it if you will restore the primary: replication then continues by itself.
-
-      $ proconsul snapshot save before.snap
-      $ proconsul federation follow-primary""",
-    run=_follow,
-    flags=CLIENT_FLAGS,
-)

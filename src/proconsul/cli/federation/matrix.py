@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
@@ -24,7 +24,15 @@ _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 
 _FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)
 
 
-def _matrix(parsed: Parsed) -> int:
+@command(*_FLAGS, failed=2)
+def matrix(parsed: Parsed) -> int:
+    """Shows all datacenters with their servers, gateways and replication, and for each pair
+    in each direction the round-trip time or the hop that fails. The exit status is 0 if
+    all works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
+
+    $ proconsul federation matrix
+    $ proconsul federation matrix -json
+    """
     if parsed.args:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
     with error_prefix("Error querying the matrix"):
@@ -38,8 +46,17 @@ def _matrix(parsed: Parsed) -> int:
     return _EXIT_STATUS[report.state]
 
 
-def _test(parsed: Parsed) -> int:
-    source, destination = two_ends(parsed, _FLAGS, "ends")
+@command(*_FLAGS, usage="[options] SOURCE DESTINATION", failed=2)
+def test(parsed: Parsed) -> int:
+    """Tests a path hop by hop, from where the traffic would start. Each end is a datacenter,
+    server:NODE[@DATACENTER] or service:NAME[@DATACENTER]. The exit status is 0 if calls
+    work, 1 if they fail, 2 if that is not known, and 3 if only some of them work.
+
+    $ proconsul federation test dc1 dc2
+    $ proconsul federation test server:s1@dc2 server:s3@dc1
+    $ proconsul federation test service:web service:api@dc2
+    """
+    source, destination = two_ends(parsed, "ends")
     query = {"from": source, "to": destination}
     with error_prefix("Error testing the path"):
         document = connect(parsed).get("/v1/internal/federation/test", query)
@@ -119,35 +136,3 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         lines.append(f"  what to do: {problem.remedy or 'Ask again.'}")
         lines += affected(parsed, cause.links) if position < FAULTS_MAX else ()
         yield "\n".join(map(printable, lines))
-
-
-MATRIX = Command(
-    usage="""
-Usage: proconsul federation matrix [options]
-
-  Shows all datacenters with their servers, gateways and replication, and for each pair
-  in each direction the round-trip time or the hop that fails. The exit status is 0 if
-  all works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
-
-      $ proconsul federation matrix
-      $ proconsul federation matrix -json""",
-    run=_matrix,
-    failed=2,
-    flags=_FLAGS,
-)
-
-TEST = Command(
-    usage="""
-Usage: proconsul federation test [options] SOURCE DESTINATION
-
-  Tests a path hop by hop, from where the traffic would start. Each end is a datacenter,
-  server:NODE[@DATACENTER] or service:NAME[@DATACENTER]. The exit status is 0 if calls
-  work, 1 if they fail, 2 if that is not known, and 3 if only some of them work.
-
-      $ proconsul federation test dc1 dc2
-      $ proconsul federation test server:s1@dc2 server:s3@dc1
-      $ proconsul federation test service:web service:api@dc2""",
-    run=_test,
-    failed=2,
-    flags=_FLAGS,
-)

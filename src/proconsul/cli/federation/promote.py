@@ -6,7 +6,7 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.reports import decode_report, only_argument, printable
 from proconsul.config.goflags import Flag, Parsed, bool_flag
@@ -20,8 +20,26 @@ FOLLOW_S = 90.0
 POLL_S = 0.2
 
 
-def _promote(parsed: Parsed) -> int:
-    target = only_argument(PROMOTE, parsed, "datacenter")
+@command(
+    bool_flag("force", "Promote without the current primary."),
+    bool_flag("dry-run", "Check everything and print the plan, but change nothing."),
+    *CLIENT_FLAGS,
+    usage="[options] DATACENTER",
+)
+def promote(parsed: Parsed) -> int:
+    """Makes a datacenter the primary, which owns ACLs, intentions, config entries and the CAs.
+    No file is edited and no agent is restarted. The current primary holds such writes back
+    until the new one has everything. It needs operator = "write" and acl = "write".
+
+    $ proconsul federation promote -dry-run dc2
+    $ proconsul federation promote dc2
+
+    If the primary is lost, force the promotion. Changes that were not copied yet are then
+    missing. If the former primary returns, it saves them and becomes a secondary.
+
+    $ proconsul federation promote -force dc2
+    """
+    target = only_argument(parsed, "datacenter")
     client, force = connect(parsed), parsed["force"]
     path, query = f"{_PATH}/promote/{target}", {"force": str(force).lower()}
     hint = "" if force else " (if the primary is lost, use -force)"
@@ -79,7 +97,20 @@ def _wait(client: Client, datacenter: str, plan: PromotionPlan) -> int:
     )
 
 
-def _conflicts(parsed: Parsed) -> int:
+@command(
+    bool_flag("json", "Print the saved rows as JSON, including the secrets of tokens."),
+    bool_flag("discard", "Delete the saved rows after printing them."),
+    Flag("datacenter", "The datacenter to ask. The default is that of the agent."),
+    *CLIENT_FLAGS,
+)
+def conflicts(parsed: Parsed) -> None:
+    """Lists the tokens, policies, roles, intentions and config entries in which a datacenter
+    differed from a primary that was promoted by force. They were saved before replication
+    replaced them. It needs operator = "write" and acl = "write".
+
+    $ proconsul federation conflicts -datacenter dc1
+    $ proconsul federation conflicts -json
+    """
     if parsed.args:
         raise UsageError("This command takes no arguments. Name a datacenter with -datacenter.")
     client = connect(parsed)
@@ -95,52 +126,8 @@ def _conflicts(parsed: Parsed) -> int:
     if parsed["discard"] and rows:
         with error_prefix("Error discarding the conflicts"):
             client.delete(f"{_PATH}/conflicts")
-    return 0
 
 
 def _line(row: ConflictSummary) -> list[str]:
     difference = row.difference + (" (superseded)" if row.superseded else "")
     return [str(row.epoch), row.kind, difference, printable(row.name)]
-
-
-PROMOTE = Command(
-    usage="""
-Usage: proconsul federation promote [options] DATACENTER
-
-  Makes a datacenter the primary, which owns ACLs, intentions, config entries and the CAs.
-  No file is edited and no agent is restarted. The current primary holds such writes back
-  until the new one has everything. It needs operator = "write" and acl = "write".
-
-      $ proconsul federation promote -dry-run dc2
-      $ proconsul federation promote dc2
-
-  If the primary is lost, force the promotion. Changes that were not copied yet are then
-  missing. If the former primary returns, it saves them and becomes a secondary.
-
-      $ proconsul federation promote -force dc2""",
-    run=_promote,
-    flags=(
-        bool_flag("force", "Promote without the current primary."),
-        bool_flag("dry-run", "Check everything and print the plan, but change nothing."),
-        *CLIENT_FLAGS,
-    ),
-)
-
-CONFLICTS = Command(
-    usage="""
-Usage: proconsul federation conflicts [options]
-
-  Lists the tokens, policies, roles, intentions and config entries in which a datacenter
-  differed from a primary that was promoted by force. They were saved before replication
-  replaced them. It needs operator = "write" and acl = "write".
-
-      $ proconsul federation conflicts -datacenter dc1
-      $ proconsul federation conflicts -json""",
-    run=_conflicts,
-    flags=(
-        bool_flag("json", "Print the saved rows as JSON, including the secrets of tokens."),
-        bool_flag("discard", "Delete the saved rows after printing them."),
-        Flag("datacenter", "The datacenter to ask. The default is that of the agent."),
-        *CLIENT_FLAGS,
-    ),
-)

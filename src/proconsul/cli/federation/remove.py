@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import astuple
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import (
     LINE_CHARS,
@@ -22,8 +22,23 @@ from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.inventory.references import RemovalReport
 
 
-def _remove(parsed: Parsed) -> int:
-    target = only_argument(COMMAND, parsed, "datacenter")
+@command(
+    bool_flag("dry-run", "Print the report, and change nothing."),
+    bool_flag("undo", "Admit the name again. With a managed CA, use `federation invite` instead."),
+    bool_flag("json", "Print the report as JSON."),
+    *CLIENT_FLAGS,
+    usage="[options] DATACENTER",
+)
+def remove(parsed: Parsed) -> None:
+    """Makes all other datacenters forget one, whether it is dead or still running. Its
+    certificates and services are refused, and its invitations and the tokens of its enrolled
+    machines are revoked. The report lists the settings that still name it, and the secrets
+    that it still knows. It needs operator = "write" and acl = "write", and may be repeated.
+
+    $ proconsul federation remove -dry-run dc3
+    $ proconsul federation remove dc3
+    """
+    target = only_argument(parsed, "datacenter")
     if parsed["undo"] and parsed["dry-run"]:
         raise UsageError("-undo has no dry run: give only one of them")
     client, path = connect(parsed), f"/v1/operator/federation/remove/{target}"
@@ -38,7 +53,6 @@ def _remove(parsed: Parsed) -> int:
         report = decode_report(document, RemovalReport)
         sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
-    return 0
 
 
 def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[str]:
@@ -74,26 +88,3 @@ def _unconfirmed(report: RemovalReport) -> Iterator[str]:
             f"NOT CONFIRMED by {names}.\n"
             "They follow when they can be reached. Repeat this command to check that."
         )
-
-
-COMMAND: Command = Command(
-    usage="""
-Usage: proconsul federation remove [options] DATACENTER
-
-  Makes all other datacenters forget one, whether it is dead or still running. Its
-  certificates and services are refused, and its invitations and the tokens of its enrolled
-  machines are revoked. The report lists the settings that still name it, and the secrets
-  that it still knows. It needs operator = "write" and acl = "write", and may be repeated.
-
-      $ proconsul federation remove -dry-run dc3
-      $ proconsul federation remove dc3""",
-    run=_remove,
-    flags=(
-        bool_flag("dry-run", "Print the report, and change nothing."),
-        bool_flag(
-            "undo", "Admit the name again. With a managed CA, use `federation invite` instead."
-        ),
-        bool_flag("json", "Print the report as JSON."),
-        *CLIENT_FLAGS,
-    ),
-)

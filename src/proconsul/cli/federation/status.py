@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, failing_part
@@ -22,8 +22,17 @@ from proconsul.federation.status.status_report import (
 _DASH = "-"
 
 
-def _show(parsed: Parsed) -> int:
-    """Returns 0 if every datacenter is reachable and replication works, and 1 otherwise."""
+@command(bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS, failed=2)
+def show(parsed: Parsed) -> int:
+    """Shows every datacenter as seen from the agent's server: reachable, or which hop on
+    the way fails, why, what to do about it, and which services are affected.
+    The exit status is 0 if all are reachable in both directions, 1 if one is not, if
+    clocks differ, or if this datacenter cannot replicate the primary's data, and 2 if
+    the agent did not answer.
+
+    $ proconsul federation status
+    $ proconsul federation status -json
+    """
     with error_prefix("Error querying federation status"):
         document = connect(parsed).get("/v1/internal/federation-status")
         report = decode_report(document, FederationStatus)
@@ -211,21 +220,3 @@ def _failure(row: Probe, indent: str) -> Iterator[str]:
 
 def _milliseconds(value: float | None) -> str:
     return _DASH if value is None else f"{value:.1f} ms"
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul federation status [options]
-
-  Shows every datacenter as seen from the agent's server: reachable, or which hop on
-  the way fails, why, what to do about it, and which services are affected.
-  The exit status is 0 if all are reachable in both directions, 1 if one is not, if
-  clocks differ, or if this datacenter cannot replicate the primary's data, and 2 if
-  the agent did not answer.
-
-      $ proconsul federation status
-      $ proconsul federation status -json""",
-    run=_show,
-    failed=2,
-    flags=(bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS),
-)

@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterator
 from itertools import takewhile
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, findings, table
-from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, strings_flag
+from proconsul.config.goflags import Parsed, bool_flag, parse, strings_flag
 from proconsul.diagnostics.inventory.consequences import Quorum
 from proconsul.diagnostics.inventory.situation import Place
 from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
@@ -23,12 +23,24 @@ _VERDICTS = {
 """The exit status and the sentence for each verdict."""
 
 
-def _predict(parsed: Parsed) -> int:
+@command(
+    strings_flag("server", "A server that is gone, as DATACENTER/NODE. May be repeated."),
+    strings_flag("gateway", "A gateway that is gone, as DATACENTER/NODE[/ID]. May be repeated."),
+    bool_flag("json", "Print the report as JSON."),
+    *CLIENT_FLAGS,
+    usage="[options] [DATACENTER ...]",
+    failed=2,
+)
+def predict(parsed: Parsed) -> int:
+    """Predicts what happens if datacenters, servers or gateways are gone: which services fail
+    over, which have nowhere to go, and which quorums are lost. Nothing is changed. The exit
+    status is 1 if there would be an outage, 2 if that is not known, and else 0.
+
+    $ proconsul federation what-if dc1
+    $ proconsul federation what-if -server dc1/s1 -gateway dc2/g1
+    """
     datacenters = list(takewhile(lambda word: not word.startswith("-"), parsed.args))
-    try:
-        trailing = parse(COMMAND.flags, parsed.args[len(datacenters) :])
-    except FlagError as error:
-        raise UsageError(str(error)) from None
+    trailing = parse(parsed.flags, parsed.args[len(datacenters) :])
     if trailing.args or trailing.given.keys() & parsed.given.keys():
         raise UsageError("Put the options either before or after the names of the datacenters")
     parsed.given.update(trailing.given)
@@ -80,26 +92,3 @@ def _place(place: Place | None) -> str:
         return ""
     name = ".".join(filter(None, (place.subset, place.service)))
     return f"{name} in {place.datacenter} ({place.healthy or '?'})"
-
-
-COMMAND: Command = Command(
-    usage="""
-Usage: proconsul federation what-if [options] [DATACENTER ...]
-
-  Predicts what happens if datacenters, servers or gateways are gone: which services fail
-  over, which have nowhere to go, and which quorums are lost. Nothing is changed. The exit
-  status is 1 if there would be an outage, 2 if that is not known, and else 0.
-
-      $ proconsul federation what-if dc1
-      $ proconsul federation what-if -server dc1/s1 -gateway dc2/g1""",
-    run=_predict,
-    failed=2,
-    flags=(
-        strings_flag("server", "A server that is gone, as DATACENTER/NODE. May be repeated."),
-        strings_flag(
-            "gateway", "A gateway that is gone, as DATACENTER/NODE[/ID]. May be repeated."
-        ),
-        bool_flag("json", "Print the report as JSON."),
-        *CLIENT_FLAGS,
-    ),
-)

@@ -6,10 +6,15 @@ import base64
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_data, out, out_bytes
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out, out_bytes
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util import gobase64
+
+_CAS = bool_flag(
+    "cas", "Write only if the key has not changed since -modify-index, which is required."
+)
+_INDEX = uint_flag("modify-index", "The ModifyIndex that -cas compares with.")
 
 
 def key_argument(parsed: Parsed) -> str:
@@ -20,7 +25,31 @@ def key_argument(parsed: Parsed) -> str:
     return parsed.args[0].removeprefix("/") if parsed.args else ""
 
 
-def _get(parsed: Parsed) -> int:
+@command(
+    bool_flag("base64", "Print values in base 64."),
+    bool_flag("detailed", "Print indexes, flags and the session, too."),
+    bool_flag("keys", "List the keys below the prefix, without values."),
+    bool_flag("recurse", "List everything below the prefix."),
+    string_flag("separator", "With -keys: list only up to this separator.", "/"),
+    *NAMESPACED_FLAGS,
+    usage="[options] [KEY_OR_PREFIX]",
+)
+def get(parsed: Parsed) -> None:
+    """Prints the value of a key, exactly as it was written. If there is no such key,
+    the command fails.
+
+    $ proconsul kv get web/connections
+
+    To print its indexes and flags, too, and the session that holds its lock:
+
+    $ proconsul kv get -detailed web/connections
+
+    To list all keys that begin with a prefix, with or without their values. Without a
+    prefix, all keys are listed.
+
+    $ proconsul kv get -recurse web/
+    $ proconsul kv get -keys web/
+    """
     key = key_argument(parsed)
     if not key and not (parsed["recurse"] or parsed["keys"]):
         raise CommandError("Error! Missing KEY argument")
@@ -29,7 +58,6 @@ def _get(parsed: Parsed) -> int:
         exists = _query(client, key, parsed)
     if not exists:
         raise CommandError(f"Error! No key exists at: {key}")
-    return 0
 
 
 def _query(client: Client, key: str, parsed: Parsed) -> bool:
@@ -80,7 +108,34 @@ def _pretty(pair: dict[str, Any], encoded: bool, *, with_value: bool = True) -> 
     return b"\n".join([*lines, b"%-17s" % b"Value" + _value(pair, encoded) if with_value else b""])
 
 
-def _put(parsed: Parsed) -> int:
+@command(
+    bool_flag("acquire", "Take the lock on the key for -session."),
+    bool_flag("base64", "DATA is in base 64."),
+    _CAS,
+    uint_flag("flags", "A number of your choice that is stored with the value."),
+    _INDEX,
+    bool_flag("release", "Release the lock that -session holds on the key."),
+    string_flag("session", "Session for -acquire and -release."),
+    *NAMESPACED_FLAGS,
+    usage="[options] KEY [DATA]",
+)
+def put(parsed: Parsed) -> None:
+    """Writes a value. DATA is the value itself, @ and the name of a file, or - for
+    standard input. Without DATA the value is empty.
+
+    $ proconsul kv put web/connections 5
+    $ proconsul kv put web/license @license.lic
+    $ echo secret | proconsul kv put web/password -
+
+    To write only if nobody has changed the key since it was read, give the ModifyIndex
+    from `kv get -detailed`. 0 means that the key must not exist yet:
+
+    $ proconsul kv put -cas -modify-index=844 web/connections 6
+
+    To lock the key for an existing session:
+
+    $ proconsul kv put -acquire -session=5c6d1a7e-2ba5-4d9c-a0b3-4b1f2e8f7a11 web/leader s1
+    """
     if not parsed.args:
         raise CommandError("Error! Missing KEY argument")
     if len(parsed.args) > 2:
@@ -116,10 +171,25 @@ def _put(parsed: Parsed) -> int:
     if refused and b"true" not in response:
         raise CommandError(refused)
     out(f"Success! {done}")
-    return 0
 
 
-def _delete(parsed: Parsed) -> int:
+@command(
+    _CAS,
+    _INDEX,
+    bool_flag("recurse", "Delete all keys with this prefix."),
+    *NAMESPACED_FLAGS,
+    usage="[options] KEY_OR_PREFIX",
+)
+def delete(parsed: Parsed) -> None:
+    """Deletes a key. It is no error if the key does not exist.
+
+    $ proconsul kv delete web/connections
+
+    To delete all keys that begin with a prefix. The last slash matters, since `web` is
+    the beginning of `website`, too:
+
+    $ proconsul kv delete -recurse web/
+    """
     key = key_argument(parsed)
     cas, recurse, index = parsed["cas"], parsed["recurse"], parsed["modify-index"]
     if not key and not recurse:
@@ -144,92 +214,3 @@ def _delete(parsed: Parsed) -> int:
     if cas and b"true" not in response:
         raise CommandError(f"{failed}: CAS failed")
     out(f"Success! {done}")
-    return 0
-
-
-_CAS = bool_flag(
-    "cas", "Write only if the key has not changed since -modify-index, which is required."
-)
-_INDEX = uint_flag("modify-index", "The ModifyIndex that -cas compares with.")
-
-GET = Command(
-    usage="""
-Usage: proconsul kv get [options] [KEY_OR_PREFIX]
-
-  Prints the value of a key, exactly as it was written. If there is no such key,
-  the command fails.
-
-      $ proconsul kv get web/connections
-
-  To print its indexes and flags, too, and the session that holds its lock:
-
-      $ proconsul kv get -detailed web/connections
-
-  To list all keys that begin with a prefix, with or without their values. Without a
-  prefix, all keys are listed.
-
-      $ proconsul kv get -recurse web/
-      $ proconsul kv get -keys web/""",
-    run=_get,
-    flags=(
-        bool_flag("base64", "Print values in base 64."),
-        bool_flag("detailed", "Print indexes, flags and the session, too."),
-        bool_flag("keys", "List the keys below the prefix, without values."),
-        bool_flag("recurse", "List everything below the prefix."),
-        string_flag("separator", "With -keys: list only up to this separator.", "/"),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-PUT = Command(
-    usage="""
-Usage: proconsul kv put [options] KEY [DATA]
-
-  Writes a value. DATA is the value itself, @ and the name of a file, or - for
-  standard input. Without DATA the value is empty.
-
-      $ proconsul kv put web/connections 5
-      $ proconsul kv put web/license @license.lic
-      $ echo secret | proconsul kv put web/password -
-
-  To write only if nobody has changed the key since it was read, give the ModifyIndex
-  from `kv get -detailed`. 0 means that the key must not exist yet:
-
-      $ proconsul kv put -cas -modify-index=844 web/connections 6
-
-  To lock the key for an existing session:
-
-      $ proconsul kv put -acquire -session=5c6d1a7e-2ba5-4d9c-a0b3-4b1f2e8f7a11 web/leader s1""",
-    run=_put,
-    flags=(
-        bool_flag("acquire", "Take the lock on the key for -session."),
-        bool_flag("base64", "DATA is in base 64."),
-        _CAS,
-        uint_flag("flags", "A number of your choice that is stored with the value."),
-        _INDEX,
-        bool_flag("release", "Release the lock that -session holds on the key."),
-        string_flag("session", "Session for -acquire and -release."),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-DELETE = Command(
-    usage="""
-Usage: proconsul kv delete [options] KEY_OR_PREFIX
-
-  Deletes a key. It is no error if the key does not exist.
-
-      $ proconsul kv delete web/connections
-
-  To delete all keys that begin with a prefix. The last slash matters, since `web` is
-  the beginning of `website`, too:
-
-      $ proconsul kv delete -recurse web/""",
-    run=_delete,
-    flags=(
-        _CAS,
-        _INDEX,
-        bool_flag("recurse", "Delete all keys with this prefix."),
-        *NAMESPACED_FLAGS,
-    ),
-)

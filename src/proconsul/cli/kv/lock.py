@@ -8,7 +8,7 @@ import threading
 from types import FrameType
 
 from proconsul.cli.children import exit_text, start
-from proconsul.cli.command import API_FLAGS, Command, connect, err, out
+from proconsul.cli.command import API_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.kv.locking import InUseError, Lock, Lockable, Semaphore
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
@@ -127,7 +127,42 @@ class _Runner:
             raise CommandError(f"Lock cleanup failed: {error}") from None
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    bool_flag("child-exit-code", "End with status 2 if the child fails."),
+    int_flag("n", "How many may hold the lock at the same time.", 1),
+    int_flag(
+        "monitor-retry",
+        "How often a failed check of the lock is repeated, once a second, before it counts as lost.",
+        RETRIES,
+    ),
+    string_flag("name", "Name of the session. Default: a name with the child's command."),
+    bool_flag("pass-stdin", "Pass standard input to the child."),
+    bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
+    duration_flag("timeout", "How long to wait for the lock. 0 means without limit.", 0.0),
+    Flag(
+        "try",
+        "Deprecated, use -timeout.",
+        parse_duration,
+        0.0,
+        value_name="duration",
+        dest="timeout",
+    ),
+    bool_flag("verbose", "Print each step."),
+    WAIT_FLAG,
+    *API_FLAGS,
+    usage="[options] prefix child...",
+)
+def run(parsed: Parsed) -> int:
+    """Takes a lock, runs a command, and releases the lock. If the lock is lost, the
+    command is stopped by SIGTERM, and later by SIGKILL. The lock is stored in keys
+    below the prefix, which the token must be allowed to write.
+
+    $ proconsul lock backup/lock ./backup.sh
+
+    To run it on at most three machines at a time, after a wait of at most a minute:
+
+    $ proconsul lock -n=3 -timeout=1m deploy/slots ./deploy.sh
+    """
     if parsed["n"] <= 0:
         raise CommandError("Lock holder limit must be positive")
     if len(parsed.args) < 2:
@@ -155,40 +190,3 @@ def _run(parsed: Parsed) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, runner.signalled)
     return runner.run(lock)
-
-
-LOCK = Command(
-    usage="""
-Usage: proconsul lock [options] prefix child...
-
-  Takes a lock, runs a command, and releases the lock. If the lock is lost, the
-  command is stopped by SIGTERM, and later by SIGKILL. The lock is stored in keys
-  below the prefix, which the token must be allowed to write.
-
-      $ proconsul lock backup/lock ./backup.sh
-
-  To run it on at most three machines at a time, after a wait of at most a minute:
-
-      $ proconsul lock -n=3 -timeout=1m deploy/slots ./deploy.sh""",
-    run=_run,
-    flags=(
-        bool_flag("child-exit-code", "End with status 2 if the child fails."),
-        int_flag("n", "How many may hold the lock at the same time.", 1),
-        int_flag(
-            "monitor-retry",
-            "How often a failed check of the lock is repeated, once a second, before it counts as lost.",
-            RETRIES,
-        ),
-        string_flag("name", "Name of the session. Default: a name with the child's command."),
-        bool_flag("pass-stdin", "Pass standard input to the child."),
-        bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
-        duration_flag("timeout", "How long to wait for the lock. 0 means without limit.", 0.0),
-        Flag(
-            "try", "Deprecated, use -timeout.", parse_duration, 0.0, value_name="duration",
-            dest="timeout",
-        ),
-        bool_flag("verbose", "Print each step."),
-        WAIT_FLAG,
-        *API_FLAGS,
-    ),
-)  # fmt: skip

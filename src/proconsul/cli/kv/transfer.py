@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_data, out
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.kv.commands import key_argument
 from proconsul.config.goflags import Parsed, string_flag
@@ -31,7 +31,13 @@ class _Given(msgspec.Struct):
     namespace: str = ""
 
 
-def _export(parsed: Parsed) -> int:
+@command(*NAMESPACED_FLAGS, usage="[KEY_OR_PREFIX]")
+def export(parsed: Parsed) -> None:
+    """Prints all keys that begin with a prefix, with values and flags, as JSON for
+    `kv import`.
+
+    $ proconsul kv export web/ > web-keys.json
+    """
     prefix = key_argument(parsed)
     with error_prefix("Error querying Consul agent"):
         found = connect(parsed).get_or_none(f"/v1/kv/{prefix}", {"recurse": ""}) or []
@@ -44,7 +50,6 @@ def _export(parsed: Parsed) -> int:
     # Consul indents with tabs, and msgspec cannot. Line breaks occur only between JSON tokens.
     text = msgspec.json.format(to_json([msgspec.to_builtins(e) for e in entries]), indent=1)
     out("\n".join(_tabbed(line) for line in text.decode().split("\n")))
-    return 0
 
 
 def _tabbed(line: str) -> str:
@@ -63,7 +68,18 @@ def _data(parsed: Parsed) -> bytes:
     return load_data(data)
 
 
-def _import(parsed: Parsed) -> int:
+@command(
+    string_flag("prefix", "The folder into which the keys are written."),
+    *NAMESPACED_FLAGS,
+    usage="[DATA]",
+)
+def import_keys(parsed: Parsed) -> None:
+    """Writes the keys and values that `kv export` printed. DATA is the JSON itself, @
+    and the name of a file, or - for standard input. Other keys stay as they are.
+
+    $ proconsul kv import @web-keys.json
+    $ proconsul kv export -datacenter dc1 web/ | proconsul kv import -datacenter dc2 -
+    """
     data = _data(parsed)
     client = connect(parsed)
     with error_prefix("Cannot unmarshal data", msgspec.MsgspecError, UnicodeDecodeError):
@@ -79,30 +95,3 @@ def _import(parsed: Parsed) -> int:
         with error_prefix(f"Error! Failed writing data for key {key}"):
             client.put(f"/v1/kv/{key}", value, query)
         out(f"Imported: {key}")
-    return 0
-
-
-EXPORT = Command(
-    usage="""
-Usage: proconsul kv export [KEY_OR_PREFIX]
-
-  Prints all keys that begin with a prefix, with values and flags, as JSON for
-  `kv import`.
-
-      $ proconsul kv export web/ > web-keys.json""",
-    run=_export,
-    flags=NAMESPACED_FLAGS,
-)
-
-IMPORT = Command(
-    usage="""
-Usage: proconsul kv import [DATA]
-
-  Writes the keys and values that `kv export` printed. DATA is the JSON itself, @
-  and the name of a file, or - for standard input. Other keys stay as they are.
-
-      $ proconsul kv import @web-keys.json
-      $ proconsul kv export -datacenter dc1 web/ | proconsul kv import -datacenter dc2 -""",
-    run=_import,
-    flags=(string_flag("prefix", "The folder into which the keys are written."), *NAMESPACED_FLAGS),
-)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
@@ -14,14 +14,33 @@ _SHOWN = ("Provider", "Config", "State", "CreateIndex", "ModifyIndex")
 _TAKEN = (*_SHOWN, "ForceWithoutCrossSigning")
 
 
-def _get(parsed: Parsed) -> int:
+@command(*API_FLAGS)
+def get(parsed: Parsed) -> None:
+    """Prints the configuration of the certificate authority that signs the certificates
+    of services.
+
+    $ proconsul connect ca get-config > ca.json
+    """
     with error_prefix("Error querying CA configuration"):
         found: dict[str, Any] = connect(parsed).get(_CONFIGURATION)
     out(json.dumps({key: found.get(key) for key in _SHOWN}, indent="\t"))
-    return 0
 
 
-def _set(parsed: Parsed) -> int:
+@command(
+    string_flag("config-file", "The path to the config file to use."),
+    bool_flag(
+        "force-without-cross-signing",
+        "Rotate without having the old root sign the new one. Calls may fail meanwhile.",
+    ),
+    *API_FLAGS,
+)
+def set_config(parsed: Parsed) -> None:
+    """Changes the configuration of the certificate authority that signs the certificates
+    of services. A new PrivateKey, RootCert, PrivateKeyType or PrivateKeyBits rotates
+    the root.
+
+    $ proconsul connect ca set-config -config-file ca.json
+    """
     if not parsed["config-file"]:
         raise CommandError("The -config-file flag is required")
     given = _read(parsed["config-file"])
@@ -33,7 +52,6 @@ def _set(parsed: Parsed) -> int:
     with error_prefix("Error setting CA configuration"):
         connect(parsed).put(_CONFIGURATION, json.dumps(body).encode())
     out("Configuration updated!")
-    return 0
 
 
 def _read(path: str) -> dict[str, Any]:
@@ -44,35 +62,3 @@ def _read(path: str) -> dict[str, Any]:
     if not isinstance(found, dict):
         raise CommandError("Error parsing config file: it holds no JSON object")
     return found
-
-
-GET = Command(
-    usage="""
-Usage: proconsul connect ca get-config [options]
-
-  Prints the configuration of the certificate authority that signs the certificates
-  of services.
-
-      $ proconsul connect ca get-config > ca.json""",
-    run=_get,
-    flags=API_FLAGS,
-)
-SET = Command(
-    usage="""
-Usage: proconsul connect ca set-config [options]
-
-  Changes the configuration of the certificate authority that signs the certificates
-  of services. A new PrivateKey, RootCert, PrivateKeyType or PrivateKeyBits rotates
-  the root.
-
-      $ proconsul connect ca set-config -config-file ca.json""",
-    run=_set,
-    flags=(
-        string_flag("config-file", "The path to the config file to use."),
-        bool_flag(
-            "force-without-cross-signing",
-            "Rotate without having the old root sign the new one. Calls may fail meanwhile.",
-        ),
-        *API_FLAGS,
-    ),
-)

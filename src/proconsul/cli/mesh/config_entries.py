@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_file, out
+from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.error_decoder import ProtocolConflictError
@@ -19,9 +19,25 @@ _PROTOCOL_REMEDY = (
     "Set the Protocol in service-defaults before you write routers, splitters and gateways. To change "
     "it, first remove the service from those entries: `config list -kind KIND` lists them."
 )
+_KIND = string_flag("kind", "The kind of config entry: service-defaults, proxy-defaults, ...")
+_NAME = string_flag("name", "The name of the config entry.")
 
 
-def _write(parsed: Parsed) -> int:
+@command(
+    bool_flag("cas", "Write only if the entry has not changed since -modify-index."),
+    uint_flag(
+        "modify-index",
+        "The ModifyIndex that -cas compares with. 0 means that the entry must not exist.",
+    ),
+    *NAMESPACED_FLAGS,
+    usage="[options] FILE",
+)
+def write(parsed: Parsed) -> None:
+    """Creates or updates a config entry from a file in HCL or JSON, or from standard
+    input if the file is -.
+
+    $ proconsul config write web.service.hcl
+    """
     if len(parsed.args) != 1:
         raise CommandError(
             "Must provide exactly one positional argument to specify the config entry to write"
@@ -39,7 +55,6 @@ def _write(parsed: Parsed) -> int:
     if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
-    return 0
 
 
 def _view(entry: ConfigEntry) -> dict[str, Any]:
@@ -77,14 +92,18 @@ def _named(parsed: Parsed) -> tuple[str, str]:
     return parsed["kind"], parsed["name"]
 
 
-def _read(parsed: Parsed) -> int:
+@command(_KIND, _NAME, *NAMESPACED_FLAGS, usage="[options] -kind KIND -name NAME")
+def read(parsed: Parsed) -> None:
+    """Prints a config entry as JSON.
+
+    $ proconsul config read -kind proxy-defaults -name global
+    """
     kind, name = _named(parsed)
     with error_prefix(f"Error reading config entry {kind}/{name}"):
         _empty(kind)
         response = connect(parsed).get(f"/v1/config/{kind}/{name}")
         text = _shown(response)
     out(text)
-    return 0
 
 
 def _empty(kind: str) -> ConfigEntry:
@@ -119,7 +138,17 @@ def _shown(response: dict[str, Any]) -> str:
     return msgspec.json.format(to_json(shown), indent=4).decode()
 
 
-def _list(parsed: Parsed) -> int:
+@command(
+    _KIND,
+    string_flag("filter", "List only the entries that match this expression."),
+    *NAMESPACED_FLAGS,
+    usage="[options] -kind KIND",
+)
+def list_all(parsed: Parsed) -> None:
+    """Prints the names of all config entries of a kind.
+
+    $ proconsul config list -kind service-defaults
+    """
     kind = parsed["kind"]
     if not kind:
         raise CommandError("Must specify the -kind parameter")
@@ -129,10 +158,22 @@ def _list(parsed: Parsed) -> int:
         )
     for entry in entries or ():
         out(entry.get("Name", kind))  # a kind with only one entry may omit its name
-    return 0
 
 
-def _delete(parsed: Parsed) -> int:
+@command(
+    _KIND,
+    _NAME,
+    string_flag("filename", "A file with the entry, instead of -kind and -name."),
+    bool_flag("cas", "Delete only if the entry has not changed since -modify-index."),
+    uint_flag("modify-index", "The ModifyIndex that -cas compares with."),
+    *NAMESPACED_FLAGS,
+    usage="[options] -kind KIND -name NAME",
+)
+def delete(parsed: Parsed) -> None:
+    """Deletes a config entry.
+
+    $ proconsul config delete -kind service-defaults -name web
+    """
     if not parsed["filename"]:
         kind, name = _named(parsed)
     elif parsed["kind"] or parsed["name"]:
@@ -148,71 +189,3 @@ def _delete(parsed: Parsed) -> int:
     if query and b"true" not in response:
         raise CommandError(f"Config entry not deleted: {kind}/{name}")
     out(f"Config entry deleted: {kind}/{name}")
-    return 0
-
-
-_KIND = string_flag("kind", "The kind of config entry: service-defaults, proxy-defaults, ...")
-_NAME = string_flag("name", "The name of the config entry.")
-
-WRITE = Command(
-    usage="""
-Usage: proconsul config write [options] FILE
-
-  Creates or updates a config entry from a file in HCL or JSON, or from standard
-  input if the file is -.
-
-      $ proconsul config write web.service.hcl""",
-    run=_write,
-    flags=(
-        bool_flag("cas", "Write only if the entry has not changed since -modify-index."),
-        uint_flag(
-            "modify-index",
-            "The ModifyIndex that -cas compares with. 0 means that the entry must not exist.",
-        ),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-READ = Command(
-    usage="""
-Usage: proconsul config read [options] -kind KIND -name NAME
-
-  Prints a config entry as JSON.
-
-      $ proconsul config read -kind proxy-defaults -name global""",
-    run=_read,
-    flags=(_KIND, _NAME, *NAMESPACED_FLAGS),
-)
-
-LIST = Command(
-    usage="""
-Usage: proconsul config list [options] -kind KIND
-
-  Prints the names of all config entries of a kind.
-
-      $ proconsul config list -kind service-defaults""",
-    run=_list,
-    flags=(
-        _KIND,
-        string_flag("filter", "List only the entries that match this expression."),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-DELETE = Command(
-    usage="""
-Usage: proconsul config delete [options] -kind KIND -name NAME
-
-  Deletes a config entry.
-
-      $ proconsul config delete -kind service-defaults -name web""",
-    run=_delete,
-    flags=(
-        _KIND,
-        _NAME,
-        string_flag("filename", "A file with the entry, instead of -kind and -name."),
-        bool_flag("cas", "Delete only if the entry has not changed since -modify-index."),
-        uint_flag("modify-index", "The ModifyIndex that -cas compares with."),
-        *NAMESPACED_FLAGS,
-    ),
-)

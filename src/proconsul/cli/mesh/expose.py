@@ -9,7 +9,7 @@ import json
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.mesh.intention import Finder
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
@@ -17,7 +17,20 @@ from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 _KIND = "ingress-gateway"
 
 
-def _run(flags: Parsed) -> int:
+@command(
+    string_flag("ingress-gateway", "(Required) Service name of the ingress gateway."),
+    string_flag("service", "(Required) Name of the service to expose."),
+    int_flag("port", "(Required) Port of the gateway's listener."),
+    string_flag("protocol", "Protocol of the service: tcp, http, http2 or grpc.", "tcp"),
+    strings_flag("host", "A host name that leads to the service. May be given several times."),
+    *API_FLAGS,
+)
+def run(flags: Parsed) -> None:
+    """Makes a service of the mesh available at a port of an ingress gateway. It
+    updates the gateway's config entry, and sets up an intention that allows it.
+
+    $ proconsul connect expose -service web -ingress-gateway ingress -port 8080
+    """
     service = _name(flags, "service", "A service name")
     gateway = _name(flags, "ingress-gateway", "An ingress gateway service")
     if not flags["port"]:
@@ -42,7 +55,6 @@ def _run(flags: Parsed) -> int:
     out(f'Successfully updated config entry for ingress service "{gateway}"')
     with error_prefix("Error creating intention"):
         _allow(client, gateway, service)
-    return 0
 
 
 def _name(flags: Parsed, flag: str, what: str) -> str:
@@ -83,23 +95,3 @@ def _allow(client: Client, gateway: str, service: str) -> None:
     else:
         raise CommandError(f"the service-intentions entry of {service} denies {gateway}: edit it")
     out(f"Successfully set up intention for {pair}")
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul connect expose [options]
-
-  Makes a service of the mesh available at a port of an ingress gateway. It
-  updates the gateway's config entry, and sets up an intention that allows it.
-
-      $ proconsul connect expose -service web -ingress-gateway ingress -port 8080""",
-    run=_run,
-    flags=(
-        string_flag("ingress-gateway", "(Required) Service name of the ingress gateway."),
-        string_flag("service", "(Required) Name of the service to expose."),
-        int_flag("port", "(Required) Port of the gateway's listener."),
-        string_flag("protocol", "Protocol of the service: tcp, http, http2 or grpc.", "tcp"),
-        strings_flag("host", "A host name that leads to the service. May be given several times."),
-        *API_FLAGS,
-    ),
-)

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import NAMESPACED_FLAGS, Command, columnize, connect, err, out, pairs
+from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 
@@ -82,7 +82,23 @@ def _location(row: dict[str, Any]) -> tuple[str, dict[str, str]]:
     }
 
 
-def _create(parsed: Parsed) -> int:
+@command(
+    bool_flag("allow", "Allow the connection (default)."),
+    bool_flag("deny", "Deny the connection."),
+    bool_flag("file", "The arguments are files with intentions as JSON."),
+    bool_flag("replace", "Replace an intention between the same services."),
+    strings_flag("meta", "Metadata as key=value. May be repeated."),
+    *NAMESPACED_FLAGS,
+    usage="[options] SRC DST\n[options] -file FILE...",
+)
+def create(parsed: Parsed) -> None:
+    """Allows or denies connections from the service SRC to the service DST. Either may
+    be * for all services.
+
+    $ proconsul intention create web db
+    $ proconsul intention create -deny '*' db
+    $ proconsul intention create -file one.json two.json
+    """
     if parsed["allow"] and parsed["deny"]:
         raise CommandError("Only one of -allow or -deny may be specified.")
     wanted = _from_files(parsed.args) if parsed["file"] else [_from_args(parsed)]
@@ -94,7 +110,6 @@ def _create(parsed: Parsed) -> int:
         with error_prefix(f"Error creating intention {json.dumps(_describe(row))}"):
             client.post(_PATH, json.dumps(row).encode())
         out(f"Created: {_describe(row)}")
-    return 0
 
 
 def _from_args(parsed: Parsed) -> dict[str, Any]:
@@ -143,7 +158,12 @@ def _replaced(client: Client, finder: Finder, row: dict[str, Any]) -> bool:
     return True
 
 
-def _get(parsed: Parsed) -> int:
+@command(*NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
+def get(parsed: Parsed) -> None:
+    """Shows one intention.
+
+    $ proconsul intention get web db
+    """
     client = connect(parsed)
     location = Finder(client).locate(parsed.args)
     try:
@@ -166,7 +186,6 @@ def _get(parsed: Parsed) -> int:
     if not row.get("CreatedAt", "0001-").startswith("0001-"):  # sources of entries have no time
         rows.append(["Created At:", _local(row["CreatedAt"])])
     out(columnize(rows))
-    return 0
 
 
 def _local(text: str) -> str:
@@ -176,13 +195,18 @@ def _local(text: str) -> str:
     return moment.strftime("%A, %d-%b-%y %H:%M:%S %Z")
 
 
-def _list(parsed: Parsed) -> int:
-    """Returns 2 if there are no intentions, as Consul does."""
+@command(*NAMESPACED_FLAGS)
+def list_all(parsed: Parsed) -> int:
+    """Lists all intentions, including those in service-intentions entries. The exit
+    status is 2 if there are none.
+
+    $ proconsul intention list
+    """
     with error_prefix("Failed to retrieve the intentions list"):
         intentions = connect(parsed).get(_PATH)
     if not intentions:
         err("There are no intentions.")
-        return 2
+        return 2  # as in Consul
     rows = [["ID", "Source", "Action", "Destination", "Precedence"]]
     for row in intentions:
         source, destination = _part(row, "Source"), _part(row, "Destination")
@@ -191,7 +215,19 @@ def _list(parsed: Parsed) -> int:
     return 0
 
 
-def _match(parsed: Parsed) -> int:
+@command(
+    bool_flag("source", "The service is the source."),
+    bool_flag("destination", "The service is the destination (default)."),
+    *NAMESPACED_FLAGS,
+    usage="[options] SRC|DST",
+)
+def match(parsed: Parsed) -> None:
+    """Lists the intentions that concern a service. The first one that fits a connection
+    decides.
+
+    $ proconsul intention match db
+    $ proconsul intention match -source web
+    """
     if len(parsed.args) != 1:
         raise CommandError("Error: command requires exactly one argument: src or dst")
     if parsed["source"] and parsed["destination"]:
@@ -202,11 +238,15 @@ def _match(parsed: Parsed) -> int:
         matches = connect(parsed).get(f"{_PATH}/match", {"by": by, "name": name})
     for row in matches.get(name) or ():
         out(_describe(row))
-    return 0
 
 
-def _check(parsed: Parsed) -> int:
-    """Returns 0 if the connection is allowed, 1 if it is denied, and 2 after an error."""
+@command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
+def check(parsed: Parsed) -> int:
+    """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
+    2 if the command failed.
+
+    $ proconsul intention check web db
+    """
     if len(parsed.args) != 2:
         err("Error: command requires exactly two arguments: src and dst")
         return 2
@@ -220,98 +260,14 @@ def _check(parsed: Parsed) -> int:
     return 0 if allowed else 1
 
 
-def _delete(parsed: Parsed) -> int:
+@command(*NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
+def delete(parsed: Parsed) -> None:
+    """Deletes an intention.
+
+    $ proconsul intention delete web db
+    """
     client = connect(parsed)
     location = Finder(client).locate(parsed.args)
     with error_prefix("Error reading the intention"):
         client.delete(*location)
     out("Intention deleted.")
-    return 0
-
-
-CREATE = Command(
-    usage="""
-Usage: proconsul intention create [options] SRC DST
-Usage: proconsul intention create [options] -file FILE...
-
-  Allows or denies connections from the service SRC to the service DST. Either may
-  be * for all services.
-
-      $ proconsul intention create web db
-      $ proconsul intention create -deny '*' db
-      $ proconsul intention create -file one.json two.json""",
-    run=_create,
-    flags=(
-        bool_flag("allow", "Allow the connection (default)."),
-        bool_flag("deny", "Deny the connection."),
-        bool_flag("file", "The arguments are files with intentions as JSON."),
-        bool_flag("replace", "Replace an intention between the same services."),
-        strings_flag("meta", "Metadata as key=value. May be repeated."),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-GET = Command(
-    usage="""
-Usage: proconsul intention get [options] SRC DST
-Usage: proconsul intention get [options] ID
-
-  Shows one intention.
-
-      $ proconsul intention get web db""",
-    run=_get,
-    flags=NAMESPACED_FLAGS,
-)
-
-LIST = Command(
-    usage="""
-Usage: proconsul intention list [options]
-
-  Lists all intentions, including those in service-intentions entries. The exit
-  status is 2 if there are none.
-
-      $ proconsul intention list""",
-    run=_list,
-    flags=NAMESPACED_FLAGS,
-)
-
-MATCH = Command(
-    usage="""
-Usage: proconsul intention match [options] SRC|DST
-
-  Lists the intentions that concern a service. The first one that fits a connection
-  decides.
-
-      $ proconsul intention match db
-      $ proconsul intention match -source web""",
-    run=_match,
-    flags=(
-        bool_flag("source", "The service is the source."),
-        bool_flag("destination", "The service is the destination (default)."),
-        *NAMESPACED_FLAGS,
-    ),
-)
-
-CHECK = Command(
-    usage="""
-Usage: proconsul intention check [options] SRC DST
-
-  Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
-  2 if the command failed.
-
-      $ proconsul intention check web db""",
-    run=_check,
-    flags=NAMESPACED_FLAGS,
-)
-
-DELETE = Command(
-    usage="""
-Usage: proconsul intention delete [options] SRC DST
-Usage: proconsul intention delete [options] ID
-
-  Deletes an intention.
-
-      $ proconsul intention delete web db""",
-    run=_delete,
-    flags=NAMESPACED_FLAGS,
-)

@@ -31,8 +31,7 @@ from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port
 
-HELP = """Usage: proconsul connect proxy [options]
-
+HELP = """
   Runs a proxy that connects a service to the mesh without Envoy, until a signal
   stops it. It passes TCP with mutual TLS and enforces intentions. Routers,
   splitters, resolvers, mesh gateways and exposed paths need `connect envoy`.

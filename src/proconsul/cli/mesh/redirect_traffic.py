@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any, NamedTuple
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.domain.catalog.types import CONNECT_PROXY, OUTBOUND_PORT
@@ -23,6 +23,7 @@ _INBOUND, _OUTPUT = "CONSUL_PROXY_INBOUND", "CONSUL_PROXY_OUTPUT"
 _JUMPS = (f"-A PREROUTING -p tcp -j {_INBOUND}", f"-A OUTPUT -j {_OUTPUT}")
 _BIND_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_ready_bind_addr")
 _TIMEOUT_S = 60
+_REPEATED = "that is not redirected. May be given several times."
 
 
 class _Ports(NamedTuple):
@@ -32,7 +33,31 @@ class _Ports(NamedTuple):
     """The proxy's listeners without mutual TLS."""
 
 
-def _run(flags: Parsed) -> int:
+@command(
+    string_flag("proxy-uid", "(Required) The user that runs the proxy."),
+    string_flag("proxy-id", "The service ID of the proxy, whose registration has the ports."),
+    string_flag("node-name", "Looks up -proxy-id on this node of the catalog."),
+    int_flag("proxy-inbound-port", "The proxy's public port, if -proxy-id is not given."),
+    int_flag("proxy-outbound-port", "The port of its outbound listener.", OUTBOUND_PORT),
+    string_flag("consul-dns-ip", "Redirects DNS queries to this address."),
+    int_flag(
+        "consul-dns-port",
+        "Redirects only the DNS queries for -consul-dns-ip (or 127.0.0.1), and to this port.",
+    ),
+    strings_flag("exclude-inbound-port", f"An inbound port {_REPEATED}"),
+    strings_flag("exclude-outbound-port", f"An outbound port {_REPEATED}"),
+    strings_flag("exclude-outbound-cidr", f"An outbound network {_REPEATED}"),
+    strings_flag("exclude-uid", f"A further user {_REPEATED}"),
+    string_flag("netns", "The path of the network namespace, such as /var/run/netns/web."),
+    *API_FLAGS,
+)
+def run(flags: Parsed) -> None:
+    """Installs iptables rules that send all TCP connections over IPv4, inbound and
+    outbound, through a sidecar in transparent mode. Exclude the ports and users
+    that must bypass it, such as those of SSH and of the agent.
+
+    $ proconsul connect redirect-traffic -proxy-uid 1234 -proxy-id web-sidecar-proxy
+    """
     if not flags["proxy-uid"]:
         raise UsageError("-proxy-uid is required")
     ports = _Ports(flags["proxy-inbound-port"], flags["proxy-outbound-port"] or OUTBOUND_PORT)
@@ -55,7 +80,6 @@ def _run(flags: Parsed) -> int:
     script = ["*nat", f":{_INBOUND} -", f":{_OUTPUT} -", *rules, "COMMIT", ""]
     _execute(flags["netns"], ["iptables-restore", "--noflush", "--wait"], "\n".join(script))
     out("Successfully applied traffic redirection rules")
-    return 0
 
 
 def _registered_ports(client: Client, proxy_id: str, node: str) -> _Ports:
@@ -133,35 +157,3 @@ def _execute(namespace: str, argv: list[str], script: str = "") -> str:
             f"Error setting up traffic redirection rules: {reason}\n"
             "The command needs iptables in PATH, and has to run as root or with CAP_NET_ADMIN."
         ) from None
-
-
-_REPEATED = "that is not redirected. May be given several times."
-COMMAND = Command(
-    usage="""
-Usage: proconsul connect redirect-traffic [options]
-
-  Installs iptables rules that send all TCP connections over IPv4, inbound and
-  outbound, through a sidecar in transparent mode. Exclude the ports and users
-  that must bypass it, such as those of SSH and of the agent.
-
-      $ proconsul connect redirect-traffic -proxy-uid 1234 -proxy-id web-sidecar-proxy""",
-    run=_run,
-    flags=(
-        string_flag("proxy-uid", "(Required) The user that runs the proxy."),
-        string_flag("proxy-id", "The service ID of the proxy, whose registration has the ports."),
-        string_flag("node-name", "Looks up -proxy-id on this node of the catalog."),
-        int_flag("proxy-inbound-port", "The proxy's public port, if -proxy-id is not given."),
-        int_flag("proxy-outbound-port", "The port of its outbound listener.", OUTBOUND_PORT),
-        string_flag("consul-dns-ip", "Redirects DNS queries to this address."),
-        int_flag(
-            "consul-dns-port",
-            "Redirects only the DNS queries for -consul-dns-ip (or 127.0.0.1), and to this port.",
-        ),
-        strings_flag("exclude-inbound-port", f"An inbound port {_REPEATED}"),
-        strings_flag("exclude-outbound-port", f"An outbound port {_REPEATED}"),
-        strings_flag("exclude-outbound-cidr", f"An outbound network {_REPEATED}"),
-        strings_flag("exclude-uid", f"A further user {_REPEATED}"),
-        string_flag("netns", "The path of the network namespace, such as /var/run/netns/web."),
-        *API_FLAGS,
-    ),
-)

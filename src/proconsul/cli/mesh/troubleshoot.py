@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from proconsul.cli.client import Client, ConnectionSettings, settings_from
-from proconsul.cli.command import API_FLAGS, Command, out
+from proconsul.cli.command import API_FLAGS, command, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, string_flag
 
@@ -22,6 +22,10 @@ CONNECT_S = 5.0
 AGENT_PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
 _Finding = tuple[bool, str]
 """Whether a test passed, and what it found."""
+_ENVOY_FLAGS = (
+    string_flag("envoy-admin-endpoint", "The address of Envoy's admin port.", "localhost:19000"),
+    *API_FLAGS,
+)
 
 
 def _admin(parsed: Parsed, path: str, **query: str) -> Any:
@@ -65,17 +69,31 @@ def _clusters(dump: Any, upstream: Any) -> set[str]:
     return {*_find(trees, "cluster"), *(split["name"] for split in _find(trees, "clusters"))}
 
 
-def _list_upstreams(parsed: Parsed) -> int:
+@command(*_ENVOY_FLAGS)
+def list_upstreams(parsed: Parsed) -> None:
+    """Lists the upstreams that an Envoy has, for `troubleshoot proxy`.
+
+    $ proconsul troubleshoot upstreams -envoy-admin-endpoint=localhost:19000
+    """
     dump = _admin(parsed, "/config_dump")
     by_id, by_ip = _upstreams(dump)
     out("\n".join([f"==> Upstreams (explicit upstreams only) ({len(by_id)})", *sorted(by_id)]))
     out(f"==> Upstream IPs (transparent proxy only) ({len(by_ip)})")
     for ip, chain in sorted(by_ip.items()):
         out(f"{ip}  {', '.join(sorted(_clusters(dump, chain)))}")
-    return 0
 
 
-def _proxy(parsed: Parsed) -> int:
+@command(
+    string_flag("upstream-envoy-id", "The ID of an explicit upstream."),
+    string_flag("upstream-ip", "The address of an upstream of a transparent proxy."),
+    *_ENVOY_FLAGS,
+)
+def proxy(parsed: Parsed) -> int:
+    """Checks that an Envoy has valid certificates, and a listener and healthy endpoints
+    for one upstream. The exit status is 1 if something is wrong.
+
+    $ proconsul troubleshoot proxy -upstream-envoy-id=db
+    """
     if bool(parsed["upstream-envoy-id"]) == bool(parsed["upstream-ip"]):
         raise UsageError(
             "Give -upstream-envoy-id or -upstream-ip: `troubleshoot upstreams` lists them"
@@ -119,7 +137,20 @@ def _is_healthy(status: dict[str, Any]) -> bool:
     return not has_failed and status.get("eds_health_status", "UNKNOWN") in {"HEALTHY", "UNKNOWN"}
 
 
-def _ports(parsed: Parsed) -> int:
+@command(
+    string_flag("host", "The name or address of the host. Default: that of CONSUL_HTTP_ADDR."),
+    string_flag(
+        "ports",
+        "Ports, separated by commas. Default: those of an agent.",
+        ",".join(map(str, AGENT_PORTS)),
+    ),
+)
+def probe_ports(parsed: Parsed) -> int:
+    """Shows which TCP ports of a host accept connections from here. The exit status is 1
+    if one of those in -ports does not.
+
+    $ proconsul troubleshoot ports -host=10.0.0.1 -ports=8300,8301
+    """
     host = parsed["host"] or urlsplit(f"//{settings_from(parsed).address}").hostname or "localhost"
     ports = parsed["ports"].split(",")
     if not all(port.isdecimal() and 0 < int(port) < 1 << 16 for port in ports):
@@ -148,55 +179,3 @@ def _report(findings: Iterable[_Finding]) -> int:
         out(f"{'ok' if has_passed else 'FAILED':8}{text}")
         status |= not has_passed
     return status
-
-
-_ENVOY_FLAGS = (
-    string_flag("envoy-admin-endpoint", "The address of Envoy's admin port.", "localhost:19000"),
-    *API_FLAGS,
-)
-
-UPSTREAMS = Command(
-    usage="""
-Usage: proconsul troubleshoot upstreams [options]
-
-  Lists the upstreams that an Envoy has, for `troubleshoot proxy`.
-
-      $ proconsul troubleshoot upstreams -envoy-admin-endpoint=localhost:19000""",
-    run=_list_upstreams,
-    flags=_ENVOY_FLAGS,
-)
-
-PROXY = Command(
-    usage="""
-Usage: proconsul troubleshoot proxy [options]
-
-  Checks that an Envoy has valid certificates, and a listener and healthy endpoints
-  for one upstream. The exit status is 1 if something is wrong.
-
-      $ proconsul troubleshoot proxy -upstream-envoy-id=db""",
-    run=_proxy,
-    flags=(
-        string_flag("upstream-envoy-id", "The ID of an explicit upstream."),
-        string_flag("upstream-ip", "The address of an upstream of a transparent proxy."),
-        *_ENVOY_FLAGS,
-    ),
-)
-
-PORTS = Command(
-    usage="""
-Usage: proconsul troubleshoot ports [options]
-
-  Shows which TCP ports of a host accept connections from here. The exit status is 1
-  if one of those in -ports does not.
-
-      $ proconsul troubleshoot ports -host=10.0.0.1 -ports=8300,8301""",
-    run=_ports,
-    flags=(
-        string_flag("host", "The name or address of the host. Default: that of CONSUL_HTTP_ADDR."),
-        string_flag(
-            "ports",
-            "Ports, separated by commas. Default: those of an agent.",
-            ",".join(map(str, AGENT_PORTS)),
-        ),
-    ),
-)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, printable, two_ends
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -25,8 +25,25 @@ _ROLES = {
 }
 
 
-def _explain(parsed: Parsed) -> int:
-    source, destination = two_ends(parsed, COMMAND.flags, "services")
+@command(
+    string_flag("datacenter", "Datacenter of the source. Default: the agent's own."),
+    string_flag("upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."),
+    string_flag("format", "Output format: pretty or json.", "pretty"),
+    bool_flag("json", "Print the report as JSON, like -format json."),
+    *CLIENT_FLAGS,
+    usage="[options] SOURCE DESTINATION",
+    failed=2,
+)
+def explain(parsed: Parsed) -> int:
+    """Shows hop by hop how a call from a service or an ingress gateway would travel, where
+    it would fail, and what to do about it. It makes TLS handshakes, but no call. The exit
+    status is 0 if calls work, 1 if they fail, 2 if that is not known, and 3 if it
+    depends on the call.
+
+    $ proconsul mesh why web api
+    $ proconsul mesh why -datacenter dc2 -json web api
+    """
+    source, destination = two_ends(parsed, "services")
     if parsed["format"] not in {"pretty", "json"}:
         raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
     query = {"source": source, "destination": destination}
@@ -67,28 +84,3 @@ def render_paths(report: Report) -> Iterator[str]:
         hop = report.problem
         yield printable(f"  {hop.hop} in {hop.datacenter} ({hop.cause}): {hop.reason}")
         yield printable(f"  what to do: {hop.remedy}")
-
-
-COMMAND: Command = Command(
-    usage="""
-Usage: proconsul mesh why [options] SOURCE DESTINATION
-
-  Shows hop by hop how a call from a service or an ingress gateway would travel, where
-  it would fail, and what to do about it. It makes TLS handshakes, but no call. The exit
-  status is 0 if calls work, 1 if they fail, 2 if that is not known, and 3 if it
-  depends on the call.
-
-      $ proconsul mesh why web api
-      $ proconsul mesh why -datacenter dc2 -json web api""",
-    run=_explain,
-    failed=2,
-    flags=(
-        string_flag("datacenter", "Datacenter of the source. Default: the agent's own."),
-        string_flag(
-            "upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."
-        ),
-        string_flag("format", "Output format: pretty or json.", "pretty"),
-        bool_flag("json", "Print the report as JSON, like -format json."),
-        *CLIENT_FLAGS,
-    ),
-)

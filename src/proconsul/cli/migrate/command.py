@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, Command, connect, out, wants_json
+from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, command, connect, out, wants_json
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.migrate.differences import check_differences
 from proconsul.cli.migrate.findings import Findings
@@ -49,7 +49,39 @@ def _examine(parsed: Parsed) -> Findings:
     return findings
 
 
-def _check(parsed: Parsed) -> int:
+@command(
+    string_flag("snapshot", "A snapshot file to check instead of the running datacenter."),
+    strings_flag("config-dir", "A configuration directory of one agent. May be repeated."),
+    strings_flag("config-file", "A configuration file of that agent. May be repeated."),
+    bool_flag(
+        "agent-only",
+        "Check only this agent. The token must read it, and all nodes and services.",
+    ),
+    bool_flag("agents-checked", "Confirms that -agent-only has passed on all other agents."),
+    FORMAT_FLAG,
+    *CLIENT_FLAGS,
+    usage="[options] [-- FLAGS OF THE AGENT]",
+)
+def check(parsed: Parsed) -> int:
+    """Says whether a datacenter of Consul can become proconsul one agent at a time,
+    lists what would lose its effect, and prints the steps. It changes nothing.
+    Run it on a server, with a token that may do everything:
+
+    $ proconsul migrate check -config-dir /etc/consul.d
+
+    It connects to the servers, to Vault and to the issuers of logins, and runs
+    the agent's network checks. Only an agent's own machine has its checks and
+    tokens, so run this on each of the others:
+
+    $ proconsul migrate check -agent-only -config-dir /etc/consul.d
+
+    With a snapshot, no agent is needed:
+
+    $ proconsul migrate check -snapshot backup.snap -config-dir /etc/consul.d
+
+    The exit status is 0 if the migration is safe, 2 if it is not, 3 if something
+    could not be checked, and 1 after an error.
+    """
     if parsed.args and not parsed.args[0].startswith("-"):
         raise UsageError(
             "Name files with -snapshot and -config-dir. Only the agent's flags may follow --"
@@ -167,41 +199,3 @@ def _some(names: list[str]) -> str:
 def _printable(line: str) -> str:
     """Names come from the cluster's users, and must not control the terminal."""
     return line if line.isprintable() else ascii(line)
-
-
-CHECK = Command(
-    usage="""
-Usage: proconsul migrate check [options] [-- FLAGS OF THE AGENT]
-
-  Says whether a datacenter of Consul can become proconsul one agent at a time,
-  lists what would lose its effect, and prints the steps. It changes nothing.
-  Run it on a server, with a token that may do everything:
-
-      $ proconsul migrate check -config-dir /etc/consul.d
-
-  It connects to the servers, to Vault and to the issuers of logins, and runs
-  the agent's network checks. Only an agent's own machine has its checks and
-  tokens, so run this on each of the others:
-
-      $ proconsul migrate check -agent-only -config-dir /etc/consul.d
-
-  With a snapshot, no agent is needed:
-
-      $ proconsul migrate check -snapshot backup.snap -config-dir /etc/consul.d
-
-  The exit status is 0 if the migration is safe, 2 if it is not, 3 if something
-  could not be checked, and 1 after an error.""",
-    run=_check,
-    flags=(
-        string_flag("snapshot", "A snapshot file to check instead of the running datacenter."),
-        strings_flag("config-dir", "A configuration directory of one agent. May be repeated."),
-        strings_flag("config-file", "A configuration file of that agent. May be repeated."),
-        bool_flag(
-            "agent-only",
-            "Check only this agent. The token must read it, and all nodes and services.",
-        ),
-        bool_flag("agents-checked", "Confirms that -agent-only has passed on all other agents."),
-        FORMAT_FLAG,
-        *CLIENT_FLAGS,
-    ),
-)

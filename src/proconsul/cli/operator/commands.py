@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import API_FLAGS, Command, columnize, connect, out
+from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
@@ -16,7 +16,20 @@ _RAFT = "/v1/operator/raft"
 _AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 
-def _list_peers(parsed: Parsed) -> int:
+def _duration(text: str) -> str:
+    return format_duration_ns(parse_duration_ns(text))
+
+
+@command(*API_FLAGS)
+def list_peers(parsed: Parsed) -> None:
+    """Shows the servers of the datacenter, which of them is the leader, and which vote.
+
+    $ proconsul operator raft list-peers
+
+    When there is no leader, any server can answer:
+
+    $ proconsul operator raft list-peers -stale
+    """
     client = connect(parsed)
     with error_prefix("Error getting peers: Failed to retrieve raft configuration"):
         found = client.get(f"{_RAFT}/configuration")
@@ -49,7 +62,6 @@ def _list_peers(parsed: Parsed) -> int:
         for server in servers
     ]
     out(columnize(rows))
-    return 0
 
 
 def _last_indexes(client: Client) -> dict[str, int]:
@@ -68,7 +80,19 @@ def _lag(index: int | None, leader_index: int | None) -> str:
     return "1 commit" if count == 1 else f"{count} commits"
 
 
-def _remove_peer(parsed: Parsed) -> int:
+@command(
+    string_flag("address", 'The address ("ip:port") to remove.'),
+    string_flag("id", "The server id to remove."),
+    *API_FLAGS,
+)
+def remove_peer(parsed: Parsed) -> None:
+    """Removes a server that is gone for good, but still counts as a voter. Autopilot
+    normally does this by itself. A server that still runs would come back: let it
+    leave instead.
+
+    $ proconsul operator raft remove-peer -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7
+    $ proconsul operator raft remove-peer -address=10.0.0.3:8300
+    """
     address, server_id = parsed["address"], parsed["id"]
     if not address and not server_id:
         raise CommandError(
@@ -80,16 +104,21 @@ def _remove_peer(parsed: Parsed) -> int:
     with error_prefix("Error removing peer"):
         connect(parsed).delete(f"{_RAFT}/peer", {what: value})
     out(f"Removed peer with {what} {go_quote(value)}")
-    return 0
 
 
-def _transfer_leader(parsed: Parsed) -> int:
+@command(string_flag("id", "The id of the new leader."), *API_FLAGS)
+def transfer_leader(parsed: Parsed) -> None:
+    """Hands leadership to another server, for example before the leader is upgraded.
+    Without an id it is the server whose log is the most complete.
+
+    $ proconsul operator raft transfer-leader
+    $ proconsul operator raft transfer-leader -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7
+    """
     server_id = parsed["id"]
     query = {"id": server_id} if server_id else {}
     with error_prefix("Error transferring leadership"):
         connect(parsed).post(f"{_RAFT}/transfer-leader", query=query)
     out("Success")
-    return 0
 
 
 def _config(client: Client) -> dict[str, Any]:
@@ -98,7 +127,12 @@ def _config(client: Client) -> dict[str, Any]:
     return found
 
 
-def _get_config(parsed: Parsed) -> int:
+@command(*API_FLAGS)
+def get_config(parsed: Parsed) -> None:
+    """Shows how the leader admits new servers and removes dead ones.
+
+    $ proconsul operator autopilot get-config
+    """
     config = _config(connect(parsed))
     out(f"CleanupDeadServers = {_go(config['CleanupDeadServers'])}")
     for name in ("LastContactThreshold", "MaxTrailingLogs", "MinQuorum", "ServerStabilizationTime"):
@@ -106,7 +140,6 @@ def _get_config(parsed: Parsed) -> int:
     out(f"RedundancyZoneTag = {go_quote(config['RedundancyZoneTag'])}")
     out(f"DisableUpgradeMigration = {_go(config['DisableUpgradeMigration'])}")
     out(f"UpgradeVersionTag = {go_quote(config['UpgradeVersionTag'])}")
-    return 0
 
 
 def _go(value: bool) -> str:
@@ -125,7 +158,34 @@ _SETTINGS = {
 }
 
 
-def _set_config(parsed: Parsed) -> int:
+@command(
+    bool_flag("cleanup-dead-servers", "Remove dead servers (true or false)."),
+    uint_flag(
+        "max-trailing-logs", "How many log entries a healthy server may be behind the leader."
+    ),
+    uint_flag("min-quorum", "Dead servers are removed only if at least this many servers remain."),
+    Flag(
+        "last-contact-threshold",
+        "How long a healthy server may have no contact to the leader, such as 200ms.",
+        _duration,
+    ),
+    Flag(
+        "server-stabilization-time",
+        "How long a new server must be healthy before it gets a vote, such as 10s.",
+        _duration,
+    ),
+    string_flag("redundancy-zone-tag", "A feature of Consul Enterprise; kept as it is."),
+    bool_flag("disable-upgrade-migration", "A feature of Consul Enterprise; kept as it is."),
+    string_flag("upgrade-version-tag", "A feature of Consul Enterprise; kept as it is."),
+    *API_FLAGS,
+)
+def set_config(parsed: Parsed) -> int:
+    """Changes how the leader admits new servers and removes dead ones. What is not given
+    stays as it is.
+
+    $ proconsul operator autopilot set-config -cleanup-dead-servers=false
+    $ proconsul operator autopilot set-config -server-stabilization-time=30s
+    """
     client = connect(parsed)
     config = _config(client)
     config.update({_SETTINGS[f]: v for f, v in parsed.given.items() if f in _SETTINGS})
@@ -137,100 +197,3 @@ def _set_config(parsed: Parsed) -> int:
         return 0
     out("Configuration could not be atomically updated, please try again")
     return 1
-
-
-def _duration(text: str) -> str:
-    return format_duration_ns(parse_duration_ns(text))
-
-
-LIST_PEERS = Command(
-    usage="""
-Usage: proconsul operator raft list-peers [options]
-
-  Shows the servers of the datacenter, which of them is the leader, and which vote.
-
-      $ proconsul operator raft list-peers
-
-  When there is no leader, any server can answer:
-
-      $ proconsul operator raft list-peers -stale""",
-    run=_list_peers,
-    flags=API_FLAGS,
-)
-
-REMOVE_PEER = Command(
-    usage="""
-Usage: proconsul operator raft remove-peer [options]
-
-  Removes a server that is gone for good, but still counts as a voter. Autopilot
-  normally does this by itself. A server that still runs would come back: let it
-  leave instead.
-
-      $ proconsul operator raft remove-peer -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7
-      $ proconsul operator raft remove-peer -address=10.0.0.3:8300""",
-    run=_remove_peer,
-    flags=(
-        string_flag("address", 'The address ("ip:port") to remove.'),
-        string_flag("id", "The server id to remove."),
-        *API_FLAGS,
-    ),
-)
-
-TRANSFER_LEADER = Command(
-    usage="""
-Usage: proconsul operator raft transfer-leader [options]
-
-  Hands leadership to another server, for example before the leader is upgraded.
-  Without an id it is the server whose log is the most complete.
-
-      $ proconsul operator raft transfer-leader
-      $ proconsul operator raft transfer-leader -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7""",
-    run=_transfer_leader,
-    flags=(string_flag("id", "The id of the new leader."), *API_FLAGS),
-)
-
-GET_CONFIG = Command(
-    usage="""
-Usage: proconsul operator autopilot get-config [options]
-
-  Shows how the leader admits new servers and removes dead ones.
-
-      $ proconsul operator autopilot get-config""",
-    run=_get_config,
-    flags=API_FLAGS,
-)
-
-SET_CONFIG = Command(
-    usage="""
-Usage: proconsul operator autopilot set-config [options]
-
-  Changes how the leader admits new servers and removes dead ones. What is not given
-  stays as it is.
-
-      $ proconsul operator autopilot set-config -cleanup-dead-servers=false
-      $ proconsul operator autopilot set-config -server-stabilization-time=30s""",
-    run=_set_config,
-    flags=(
-        bool_flag("cleanup-dead-servers", "Remove dead servers (true or false)."),
-        uint_flag(
-            "max-trailing-logs", "How many log entries a healthy server may be behind the leader."
-        ),
-        uint_flag(
-            "min-quorum", "Dead servers are removed only if at least this many servers remain."
-        ),
-        Flag(
-            "last-contact-threshold",
-            "How long a healthy server may have no contact to the leader, such as 200ms.",
-            _duration,
-        ),
-        Flag(
-            "server-stabilization-time",
-            "How long a new server must be healthy before it gets a vote, such as 10s.",
-            _duration,
-        ),
-        string_flag("redundancy-zone-tag", "A feature of Consul Enterprise; kept as it is."),
-        bool_flag("disable-upgrade-migration", "A feature of Consul Enterprise; kept as it is."),
-        string_flag("upgrade-version-tag", "A feature of Consul Enterprise; kept as it is."),
-        *API_FLAGS,
-    ),
-)

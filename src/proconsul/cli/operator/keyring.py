@@ -8,7 +8,7 @@ import os
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 
@@ -20,10 +20,40 @@ _CHANGES = {
 }
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    string_flag(
+        "install", "Give this key to all members, so that they can decrypt messages with it."
+    ),
+    string_flag("use", "Encrypt with this key from now on. It must be installed."),
+    string_flag("remove", "Forget this key. It must not be the one in use."),
+    bool_flag("list", "List all keys and how many members have them."),
+    bool_flag("list-primary", "List the keys in use and how many members use them."),
+    int_flag(
+        "relay-factor",
+        "Send each response through this many other members, too (at most 5).",
+        0,
+    ),
+    bool_flag("local-only", "With -list: ask only the local datacenter's LAN pool."),
+    *CLIENT_FLAGS,
+)
+def run(parsed: Parsed) -> int:
+    """Shows and changes the keys that encrypt gossip, in all datacenters together. The
+    agent must be a server. The exit status is 1 if a member did not answer or failed:
+    repeat that step before the next one.
+
+    To list the keys, and how many members have them:
+
+    $ proconsul keyring -list
+
+    A rotation has three steps. The new key comes from `proconsul keygen`:
+
+    $ proconsul keyring -install 5yT8iYUW/FBT7FYBGgjBiQ==
+    $ proconsul keyring -use 5yT8iYUW/FBT7FYBGgjBiQ==
+    $ proconsul keyring -remove pUqJrVyVRj5jsiYEkM/tFQ==
+    """
     actions = [name for name in ("list", "list-primary", *_CHANGES) if parsed[name]]
     if not actions:
-        err(KEYRING.help())
+        err(run.help("keyring"))
         return 1
     if len(actions) > 1:
         raise CommandError("Only a single action is allowed")
@@ -67,56 +97,11 @@ def _shown(row: dict[str, Any], keys: dict[str, int] | None) -> str:
     return "\n".join(lines)
 
 
-KEYRING = Command(
-    usage="""
-Usage: proconsul keyring [options]
+@command(usage="")
+def generate(_: Parsed) -> None:
+    """Prints a new random key for gossip encryption. All agents need the same one, in
+    the setting `encrypt`.
 
-  Shows and changes the keys that encrypt gossip, in all datacenters together. The
-  agent must be a server. The exit status is 1 if a member did not answer or failed:
-  repeat that step before the next one.
-
-  To list the keys, and how many members have them:
-
-      $ proconsul keyring -list
-
-  A rotation has three steps. The new key comes from `proconsul keygen`:
-
-      $ proconsul keyring -install 5yT8iYUW/FBT7FYBGgjBiQ==
-      $ proconsul keyring -use 5yT8iYUW/FBT7FYBGgjBiQ==
-      $ proconsul keyring -remove pUqJrVyVRj5jsiYEkM/tFQ==""",
-    run=_run,
-    flags=(
-        string_flag(
-            "install", "Give this key to all members, so that they can decrypt messages with it."
-        ),
-        string_flag("use", "Encrypt with this key from now on. It must be installed."),
-        string_flag("remove", "Forget this key. It must not be the one in use."),
-        bool_flag("list", "List all keys and how many members have them."),
-        bool_flag("list-primary", "List the keys in use and how many members use them."),
-        int_flag(
-            "relay-factor",
-            "Send each response through this many other members, too (at most 5).",
-            0,
-        ),
-        bool_flag("local-only", "With -list: ask only the local datacenter's LAN pool."),
-        *CLIENT_FLAGS,
-    ),
-)
-
-
-def _generate(_: Parsed) -> int:
-    """Prints 32 random bytes in base64."""
+    $ proconsul keygen > gossip.key
+    """
     out(base64.b64encode(os.urandom(32)).decode())
-    return 0
-
-
-KEYGEN = Command(
-    usage="""
-Usage: proconsul keygen
-
-  Prints a new random key for gossip encryption. All agents need the same one, in
-  the setting `encrypt`.
-
-      $ proconsul keygen > gossip.key""",
-    run=_generate,
-)

@@ -9,8 +9,8 @@ from typing import Any
 from proconsul.cli.command import (
     API_FLAGS,
     FORMAT_FLAG,
-    Command,
     columnize,
+    command,
     connect,
     out,
     wants_json,
@@ -25,19 +25,23 @@ _OF_SERVER = (
 )  # fmt: skip
 
 
-def _state(parsed: Parsed) -> int:
+@command(FORMAT_FLAG, *API_FLAGS)
+def show_state(parsed: Parsed) -> None:
+    """Shows the health of each server, and how many of them may fail.
+
+    $ proconsul operator autopilot state
+    """
     as_json = wants_json(parsed)
     with error_prefix("Error querying Autopilot state"):
         state = connect(parsed).get("/v1/operator/autopilot/state")
     if as_json:
         out(json.dumps(state, indent=4))
-        return 0
+        return
     lines = [_line(state, key, 30) for key in _OF_CLUSTER]
     lines += ["Voters:", *(f"   {voter}" for voter in state["Voters"]), "Servers:"]
     for server_id, server in sorted(state["Servers"].items()):
         lines += [f"   {server_id}", *(f"      {_line(server, key, 17)}" for key in _OF_SERVER)]
     out("\n".join(lines))
-    return 0
 
 
 def _line(row: dict[str, Any], key: str, width: int) -> str:
@@ -45,7 +49,18 @@ def _line(row: dict[str, Any], key: str, width: int) -> str:
     return f"{label:{width}}{json.dumps(value) if isinstance(value, bool) else value}"
 
 
-def _instances(parsed: Parsed) -> int:
+@command(
+    bool_flag("all-datacenters", "Count in all datacenters."),
+    bool_flag("billable", "Leave out the counts of the mesh."),
+    bool_flag("connect", "Show only the counts of the mesh."),
+    *API_FLAGS,
+)
+def instances(parsed: Parsed) -> None:
+    """Counts nodes, services and their instances. As in Consul, instances other than
+    servers, proxies and gateways are called billable.
+
+    $ proconsul operator usage instances -all-datacenters
+    """
     if parsed["billable"] and parsed["connect"]:
         raise CommandError("Cannot specify both -billable and -connect flags")
     query = {"global": "true"} if parsed["all-datacenters"] else {}
@@ -66,39 +81,9 @@ def _instances(parsed: Parsed) -> int:
             for kind in row["ConnectServiceInstances"].items()
         ]
         _table("Connect Services", ("Type", "Service instances"), kinds)
-    return 0
 
 
 def _table(title: str, columns: tuple[str, ...], rows: list[Any]) -> None:
     total = ("Total", *[""] * (len(columns) - 1), sum(row[-1] for row in rows))
     cells = [list(map(str, row)) for row in (("Datacenter", *columns), *rows, total)]
     out(f"{title}\n{columnize(cells)}\n")
-
-
-STATE = Command(
-    usage="""
-Usage: proconsul operator autopilot state [options]
-
-  Shows the health of each server, and how many of them may fail.
-
-      $ proconsul operator autopilot state""",
-    run=_state,
-    flags=(FORMAT_FLAG, *API_FLAGS),
-)
-
-INSTANCES = Command(
-    usage="""
-Usage: proconsul operator usage instances [options]
-
-  Counts nodes, services and their instances. As in Consul, instances other than
-  servers, proxies and gateways are called billable.
-
-      $ proconsul operator usage instances -all-datacenters""",
-    run=_instances,
-    flags=(
-        bool_flag("all-datacenters", "Count in all datacenters."),
-        bool_flag("billable", "Leave out the counts of the mesh."),
-        bool_flag("connect", "Show only the counts of the mesh."),
-        *API_FLAGS,
-    ),
-)

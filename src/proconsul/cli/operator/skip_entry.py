@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from proconsul.cli.command import Command, columnize, out
+from proconsul.cli.command import columnize, command, out
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import bytes_of, decode
@@ -27,7 +27,18 @@ _SECRETS = frozenset({b"Token", b"SecretID", b"PrivateKey", b"SigningKey", b"ACL
 _SHOWN_CHARS_MAX = 16_000
 
 
-def _run(parsed: Parsed) -> int:
+@command(
+    string_flag("data-dir", "The data directory of the stopped server."),
+    uint_flag("index", "The index of the entry, as the server's log names it."),
+    bool_flag("replace", "Replace the entry with a no-op. Without it, nothing is changed."),
+)
+def run(parsed: Parsed) -> None:
+    """Shows an entry in the Raft log of a stopped server. With -replace, it keeps
+    a copy and replaces the entry with a no-op. This is the last resort if all
+    servers halt on the same entry. Do it on all of them, or their data differ.
+
+    $ proconsul operator raft skip-entry -data-dir=/var/lib/proconsul -index=1234
+    """
     if not parsed["data-dir"] or not parsed["index"]:
         raise CommandError(
             "Both -data-dir and -index are required. The server's log names the index"
@@ -40,7 +51,6 @@ def _run(parsed: Parsed) -> int:
             _skip(store, directory, parsed["index"], replace=parsed["replace"])
     except (RaftError, OSError) as error:
         raise CommandError(f"Error! {error}") from None
-    return 0
 
 
 def _skip(store: LmdbStore, directory: Path, index: int, *, replace: bool) -> None:
@@ -110,21 +120,3 @@ def _readable(value: Any) -> Any:
     if isinstance(value, list):
         return list(map(_readable, value))
     return value.decode(errors="backslashreplace") if isinstance(value, bytes) else value
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul operator raft skip-entry [options]
-
-  Shows an entry in the Raft log of a stopped server. With -replace, it keeps
-  a copy and replaces the entry with a no-op. This is the last resort if all
-  servers halt on the same entry. Do it on all of them, or their data differ.
-
-      $ proconsul operator raft skip-entry -data-dir=/var/lib/proconsul -index=1234""",
-    run=_run,
-    flags=(
-        string_flag("data-dir", "The data directory of the stopped server."),
-        uint_flag("index", "The index of the entry, as the server's log names it."),
-        bool_flag("replace", "Replace the entry with a no-op. Without it, nothing is changed."),
-    ),
-)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from proconsul.cli.command import Command
+from proconsul.cli.command import command
 from proconsul.cli.errors import CommandError, os_reason
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
@@ -13,8 +13,84 @@ from proconsul.util.errors import ProconsulError
 _FOR_OTHER_MACHINES = {"server", "client", "output"}
 
 
-def run(parsed: Parsed) -> int:
-    """Sets this machine up, or writes files for others. Raises `CommandError`."""
+@command(
+    string_flag(
+        "join",
+        "The invitation: - for standard input, @FILE, or the line itself, which other users of"
+        " this machine can then see.",
+    ),
+    strings_flag(
+        "role",
+        "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
+        " invitation's only role, or server without -join.",
+    ),
+    string_flag(
+        "from-snapshot",
+        "FILE or s3://BUCKET/KEY. Takes the CA and the tokens from a snapshot, so that it can be"
+        " restored here after all servers of the federation were lost.",
+    ),
+    string_flag("node", "Name of this machine. Default: its host name."),
+    string_flag(
+        "address",
+        "IP address at which the datacenter's other agents reach this machine. Default: its"
+        " private address.",
+    ),
+    string_flag(
+        "wan-address",
+        "HOST or HOST:PORT at which other datacenters reach this gateway. Default: -address, and"
+        " port 8443.",
+    ),
+    strings_flag(
+        "via",
+        "HOST:PORT of a server (8300) or of a primary's gateway, to try besides those in the"
+        " invitation. May be repeated.",
+    ),
+    string_flag(
+        "dir",
+        "Write config/ and data/ into this directory, for the current user. Implies -no-start.",
+    ),
+    bool_flag(
+        "upgrade",
+        "Only correct the users and permissions that an earlier version has set up. This may"
+        " restart the gateway.",
+    ),
+    bool_flag("no-start", "Print the commands to run, and do not call systemd."),
+    duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),
+    string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
+    strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
+    strings_flag("client", "Name and IP address of a client agent. May be repeated."),
+    string_flag("output", "Directory for the files of -server. Default: the datacenter's name."),
+    bool_flag(
+        "force",
+        "With -server, replace configuration and unit files that differ, but no keys, tokens or"
+        " certificates. With -join, keep a server's data although the invitation has another CA.",
+    ),
+)
+def run(parsed: Parsed) -> None:
+    r"""Sets this machine up and starts it: a configuration with TLS, ACLs and gossip
+    encryption, keys, a user and systemd units. Run it as root. If it was
+    interrupted, repeat it.
+
+    On the first server of the first datacenter:
+
+    $ proconsul setup
+
+    On every other machine, with the line that "proconsul federation invite" prints:
+
+    $ proconsul setup -join - -role server
+    $ proconsul setup -join @invitation.txt -role gateway -wan-address 192.0.2.5
+
+    Without root and systemd, it writes into one directory and prints what to run:
+
+    $ proconsul setup -dir proconsul -role server -role gateway
+
+    With -server, you hold the CA yourself. The command then only writes a directory
+    for each machine, which you copy there. It keeps files that exist, so you can
+    repeat it with more machines, or after deleting a certificate and its key:
+
+    $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \
+        -client web1=10.0.0.11
+    """
     from proconsul.cli.setup import own_ca, this_machine, upgrade
 
     _check_flags(parsed)
@@ -31,7 +107,6 @@ def run(parsed: Parsed) -> int:
         raise CommandError(
             f"{error.filename or 'Setup failed'}: {os_reason(error)}. Correct this, and repeat the command"
         ) from None
-    return 0
 
 
 def _check_flags(parsed: Parsed) -> None:
@@ -65,89 +140,3 @@ def _check_flags(parsed: Parsed) -> None:
         raise CommandError(
             f"-{min(wrong)} has no effect on a first server: add -join, or leave it out"
         )
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul setup [options]
-
-  Sets this machine up and starts it: a configuration with TLS, ACLs and gossip
-  encryption, keys, a user and systemd units. Run it as root. If it was
-  interrupted, repeat it.
-
-  On the first server of the first datacenter:
-
-      $ proconsul setup
-
-  On every other machine, with the line that "proconsul federation invite" prints:
-
-      $ proconsul setup -join - -role server
-      $ proconsul setup -join @invitation.txt -role gateway -wan-address 192.0.2.5
-
-  Without root and systemd, it writes into one directory and prints what to run:
-
-      $ proconsul setup -dir proconsul -role server -role gateway
-
-  With -server, you hold the CA yourself. The command then only writes a directory
-  for each machine, which you copy there. It keeps files that exist, so you can
-  repeat it with more machines, or after deleting a certificate and its key:
-
-      $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \\
-          -client web1=10.0.0.11""",
-    run=run,
-    flags=(
-        string_flag(
-            "join",
-            "The invitation: - for standard input, @FILE, or the line itself, which other users of"
-            " this machine can then see.",
-        ),
-        strings_flag(
-            "role",
-            "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
-            " invitation's only role, or server without -join.",
-        ),
-        string_flag(
-            "from-snapshot",
-            "FILE or s3://BUCKET/KEY. Takes the CA and the tokens from a snapshot, so that it can be"
-            " restored here after all servers of the federation were lost.",
-        ),
-        string_flag("node", "Name of this machine. Default: its host name."),
-        string_flag(
-            "address",
-            "IP address at which the datacenter's other agents reach this machine. Default: its"
-            " private address.",
-        ),
-        string_flag(
-            "wan-address",
-            "HOST or HOST:PORT at which other datacenters reach this gateway. Default: -address, and"
-            " port 8443.",
-        ),
-        strings_flag(
-            "via",
-            "HOST:PORT of a server (8300) or of a primary's gateway, to try besides those in the"
-            " invitation. May be repeated.",
-        ),
-        string_flag(
-            "dir",
-            "Write config/ and data/ into this directory, for the current user. Implies -no-start.",
-        ),
-        bool_flag(
-            "upgrade",
-            "Only correct the users and permissions that an earlier version has set up. This may"
-            " restart the gateway.",
-        ),
-        bool_flag("no-start", "Print the commands to run, and do not call systemd."),
-        duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),
-        string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
-        strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
-        strings_flag("client", "Name and IP address of a client agent. May be repeated."),
-        string_flag(
-            "output", "Directory for the files of -server. Default: the datacenter's name."
-        ),
-        bool_flag(
-            "force",
-            "With -server, replace configuration and unit files that differ, but no keys, tokens or"
-            " certificates. With -join, keep a server's data although the invitation has another CA.",
-        ),
-    ),
-)

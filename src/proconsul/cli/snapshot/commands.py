@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -33,7 +33,24 @@ def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
         )
 
 
-def _save(parsed: Parsed) -> int:
+@command(
+    string_flag(
+        "append-filename", "What to add to the name of the file: any of version,dc,node,status."
+    ),
+    *API_FLAGS,
+    usage="[options] FILE",
+)
+def save(parsed: Parsed) -> None:
+    """Saves the state of the servers at one moment: keys, catalog, sessions, prepared
+    queries, intentions and ACLs. The file gets its name only after it was checked. With
+    ACLs this needs a token that may do everything, and the file contains all secrets.
+
+    $ proconsul snapshot save backup.snap
+
+    If there is no leader, any server can save it. The last writes may be missing:
+
+    $ proconsul snapshot save -stale backup.snap
+    """
     from proconsul.raft.snapshot_archive import ArchiveError, read_archive
     from proconsul.raft.snapshots import sync_directory
 
@@ -65,7 +82,6 @@ def _save(parsed: Parsed) -> int:
         if unverified is not None:
             unverified.unlink(missing_ok=True)
     out(f"Saved and verified snapshot to index {headers.get('x-consul-index', '0')}")
-    return 0
 
 
 def _check_datacenter(path: Path, client: Client) -> None:
@@ -84,56 +100,27 @@ def _check_datacenter(path: Path, client: Client) -> None:
             )
 
 
-def _restore(parsed: Parsed) -> int:
+@command(
+    bool_flag(
+        "force",
+        "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
+    ),
+    *STORE_FLAGS,
+    *API_FLAGS,
+    usage="[options] FILE",
+)
+def restore(parsed: Parsed) -> None:
+    """Replaces the state of all servers by a saved one, ACLs included. It is meant for
+    the recovery from a disaster, best into a fresh cluster. All servers should be up
+    while it runs. With ACLs it needs a token that may do everything.
+
+    $ proconsul snapshot restore backup.snap
+
+    FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.
+    """
     client = connect(parsed)
     if not parsed["force"]:
         _check_datacenter(file_argument(parsed), client)
     with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
         client.upload(_PATH, file, {"force": "true"} if parsed["force"] else None)
     out("Restored snapshot")
-    return 0
-
-
-SAVE = Command(
-    usage="""
-Usage: proconsul snapshot save [options] FILE
-
-  Saves the state of the servers at one moment: keys, catalog, sessions, prepared
-  queries, intentions and ACLs. The file gets its name only after it was checked. With
-  ACLs this needs a token that may do everything, and the file contains all secrets.
-
-      $ proconsul snapshot save backup.snap
-
-  If there is no leader, any server can save it. The last writes may be missing:
-
-      $ proconsul snapshot save -stale backup.snap""",
-    run=_save,
-    flags=(
-        string_flag(
-            "append-filename", "What to add to the name of the file: any of version,dc,node,status."
-        ),
-        *API_FLAGS,
-    ),
-)
-
-RESTORE = Command(
-    usage="""
-Usage: proconsul snapshot restore [options] FILE
-
-  Replaces the state of all servers by a saved one, ACLs included. It is meant for
-  the recovery from a disaster, best into a fresh cluster. All servers should be up
-  while it runs. With ACLs it needs a token that may do everything.
-
-      $ proconsul snapshot restore backup.snap
-
-  FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.""",
-    run=_restore,
-    flags=(
-        bool_flag(
-            "force",
-            "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
-        ),
-        *STORE_FLAGS,
-        *API_FLAGS,
-    ),
-)

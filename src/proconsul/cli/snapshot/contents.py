@@ -14,7 +14,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from proconsul.cli.command import FORMAT_FLAG, Command, columnize, out, wants_json
+from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
 from proconsul.cli.errors import error_prefix, file_errors
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
@@ -79,7 +79,22 @@ def _type_name(record: bytes) -> str:
     return _NAMES.get(record[0]) or f"Unknown({record[0]})"
 
 
-def _inspect(parsed: Parsed) -> int:
+@command(
+    FORMAT_FLAG,
+    bool_flag("kvdetails", "Show the size of the keys, by their prefixes."),
+    uint_flag("kvdepth", "How many parts of a key make a prefix. Default: 2.", 2),
+    string_flag("kvfilter", "Count only the keys that begin with this."),
+    *STORE_FLAGS,
+    usage="[options] FILE",
+)
+def inspect(parsed: Parsed) -> None:
+    """Checks a snapshot file, and shows how old its state is and what takes up its
+    space. No agent is needed. FILE may also be s3://BUCKET/KEY, or a state.bin in a
+    server's data directory, whose checksum is not verified.
+
+    $ proconsul snapshot inspect backup.snap
+    $ proconsul snapshot inspect -kvdetails -kvfilter=vault/ backup.snap
+    """
     as_json = wants_json(parsed)
     shows_keys = parsed["kvdetails"] or parsed["kvfilter"] or "kvdepth" in parsed.given
     types, keys = _Usage(), _Usage()
@@ -95,12 +110,11 @@ def _inspect(parsed: Parsed) -> int:
         stats = {"Stats": _largest_first(types), "StatsKV": _largest_first(keys) or None}
         totals = {"TotalSize": _total(types), "TotalSizeKV": _total(keys)}
         out(json.dumps({"Meta": head, **stats, **totals}, indent=3))
-        return 0
+        return
     out("".join(f"{name:13}{value}\n" for name, value in head.items()))
     out(_table("Type", types))
     if shows_keys:
         out("\n" + _table("Key Name", keys))
-    return 0
 
 
 def _count(usage: _Usage, name: str, record: bytes) -> None:
@@ -130,7 +144,13 @@ def _size(size: int) -> str:
     return f"{round(size / 1024**power, 1):g}{('B', 'KB', 'MB', 'GB')[power]}"
 
 
-def _decode(parsed: Parsed) -> int:
+@command(*STORE_FLAGS, usage="[options] FILE")
+def decode_records(parsed: Parsed) -> None:
+    """Prints each record of a snapshot file as a line of JSON, including all tokens and
+    private keys. No agent is needed.
+
+    $ proconsul snapshot decode backup.snap
+    """
     with _open(parsed) as (_, records):
         for record in records:
             is_entry = record[0] in {MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS}
@@ -138,7 +158,6 @@ def _decode(parsed: Parsed) -> int:
             if record[0] == MessageType.KVS and data.get(b"Value"):
                 data[b"Value"] = base64.b64encode(data[b"Value"])
             out(json.dumps({"Type": _type_name(record), "Data": _as_json(data)}, default=str))
-    return 0
 
 
 def _as_json(value: Any) -> Any:
@@ -151,36 +170,3 @@ def _as_json(value: Any) -> Any:
         return value.decode() if isinstance(value, bytes) else value
     except UnicodeDecodeError:
         return base64.b64encode(value).decode()
-
-
-INSPECT = Command(
-    usage="""
-Usage: proconsul snapshot inspect [options] FILE
-
-  Checks a snapshot file, and shows how old its state is and what takes up its
-  space. No agent is needed. FILE may also be s3://BUCKET/KEY, or a state.bin in a
-  server's data directory, whose checksum is not verified.
-
-      $ proconsul snapshot inspect backup.snap
-      $ proconsul snapshot inspect -kvdetails -kvfilter=vault/ backup.snap""",
-    run=_inspect,
-    flags=(
-        FORMAT_FLAG,
-        bool_flag("kvdetails", "Show the size of the keys, by their prefixes."),
-        uint_flag("kvdepth", "How many parts of a key make a prefix. Default: 2.", 2),
-        string_flag("kvfilter", "Count only the keys that begin with this."),
-        *STORE_FLAGS,
-    ),
-)
-
-DECODE = Command(
-    usage="""
-Usage: proconsul snapshot decode [options] FILE
-
-  Prints each record of a snapshot file as a line of JSON, including all tokens and
-  private keys. No agent is needed.
-
-      $ proconsul snapshot decode backup.snap""",
-    run=_decode,
-    flags=STORE_FLAGS,
-)

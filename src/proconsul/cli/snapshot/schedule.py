@@ -7,8 +7,8 @@ import json
 from proconsul.cli.command import (
     API_FLAGS,
     FORMAT_FLAG,
-    Command,
     columnize,
+    command,
     connect,
     err,
     out,
@@ -21,7 +21,14 @@ from proconsul.config.goflags import Parsed
 from proconsul.util.goduration import format_duration
 
 
-def _status(parsed: Parsed) -> int:
+@command(*(flag for flag in API_FLAGS if flag.name != "stale"))
+def status(parsed: Parsed) -> int:
+    """Shows the schedule of a datacenter's snapshots, and where the last good one is.
+    Exits with 1 if there is none, if it is overdue, or if the last attempt failed.
+    With ACLs it needs operator:read.
+
+    $ proconsul snapshot status
+    """
     from proconsul.federation.status.overview.server_rows import Overview
 
     if parsed.args:
@@ -52,7 +59,17 @@ def _status(parsed: Parsed) -> int:
     return 1 if problems or not last else 0
 
 
-def _list(parsed: Parsed) -> int:
+@command(FORMAT_FLAG, *STORE_FLAGS, usage="[options] [DIRECTORY | s3://BUCKET/PREFIX]")
+def list_all(parsed: Parsed) -> None:
+    """Lists scheduled snapshots, the newest last. No agent is needed. On a server, the
+    location and the keys for S3 come from the configuration:
+
+    $ proconsul snapshot list
+
+    Elsewhere, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and name the location:
+
+    $ proconsul snapshot list -aws-s3-region eu-west-1 s3://backups/consul-snapshot
+    """
     from proconsul.server.scheduled_snapshots.stores import StoreError
     from proconsul.server.scheduled_snapshots.worker import open_store
 
@@ -87,34 +104,3 @@ def _list(parsed: Parsed) -> int:
     clusters = {(name.datacenter, name.series) for name in sizes}
     if len(clusters) > len(dict(clusters)):
         err("A datacenter has several series. A rebuilt cluster starts a new one, at first empty.")
-    return 0
-
-
-STATUS = Command(
-    usage="""
-Usage: proconsul snapshot status [options]
-
-  Shows the schedule of a datacenter's snapshots, and where the last good one is.
-  Exits with 1 if there is none, if it is overdue, or if the last attempt failed.
-  With ACLs it needs operator:read.
-
-      $ proconsul snapshot status""",
-    run=_status,
-    flags=tuple(flag for flag in API_FLAGS if flag.name != "stale"),
-)
-
-LIST = Command(
-    usage="""
-Usage: proconsul snapshot list [options] [DIRECTORY | s3://BUCKET/PREFIX]
-
-  Lists scheduled snapshots, the newest last. No agent is needed. On a server, the
-  location and the keys for S3 come from the configuration:
-
-      $ proconsul snapshot list
-
-  Elsewhere, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and name the location:
-
-      $ proconsul snapshot list -aws-s3-region eu-west-1 s3://backups/consul-snapshot""",
-    run=_list,
-    flags=(FORMAT_FLAG, *STORE_FLAGS),
-)

@@ -60,8 +60,7 @@ GATEWAY_KINDS = {
 }
 _ENFORCING_KINDS = (SIDECAR_KIND, GATEWAY_KINDS["terminating"])
 """The proxies that enforce intentions."""
-HELP = """Usage: proconsul connect envoy [options] [-- envoy options]
-
+HELP = """
   Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
   and then runs Envoy in place of this command, with the options after "--"
   (such as --concurrency 1) passed on to it. The token needs service:write for
@@ -142,7 +141,7 @@ def command() -> Command:
         *CLIENT_FLAGS,
         NAMESPACE_FLAG,
     )
-    return Command(HELP, _run, flags)
+    return Command(HELP, _run, flags, usage="[options] [-- envoy options]")
 
 
 def _run(parsed: Parsed) -> int:
