@@ -74,9 +74,10 @@ class ConfigEntryReplica:
         wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
-            local = stored.all().value
+            local, servers = stored.all().value, self._context.raft_servers()
             reachable = (
-                e if _can_propose(e) else stored.find(e.kind, e.name) for e in rows.entries
+                e if servers.has(e.NEEDS) and _can_propose(e) else stored.find(e.kind, e.name)
+                for e in rows.entries
             )
             if operations := await asyncio.to_thread(plan, local, list(filter(None, reachable))):
                 names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})

@@ -13,6 +13,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
+from proconsul.server.acl.replicated import ReplicatedTokens
 from proconsul.server.replication.fingerprint import FINGERPRINT
 from proconsul.server.replication.replicator import TOKEN_RULES, remedy_for
 from proconsul.util.errors import ProconsulError
@@ -189,3 +190,46 @@ async def test_a_local_token_is_anonymous_in_other_datacenters() -> None:
         assert not (await rpc(methods.INTENTION_LIST, datacenter="dc1", token=local)).intentions
         with pytest.raises(ProconsulError, match="ACL not found"):
             await rpc(methods.INTENTION_LIST, datacenter="dc1", token="unknown")
+
+
+async def _copy_token(pair: Pair, **fields: Any) -> t.ACLToken:
+    """Applies a token of the primary in the secondary, and returns the stored row."""
+    token = t.ACLToken(pair.new_id(), pair.new_id(), **fields)
+    await pair.secondary.apply(*ReplicatedTokens(pair.secondary).upsert([token]))
+    return pair.secondary.store.acl.token_by_secret(token.secret_id).value
+
+
+async def test_a_token_is_copied_before_its_policy_and_without_its_auth_method() -> None:
+    pair = Pair(0, {})
+    assert await _copy_token(
+        pair, policies=[t.ACLLink(pair.new_id())], auth_method="of-the-primary"
+    )
+
+
+@pytest.mark.parametrize("has_consul_1_8", [False, True])
+async def test_a_copied_token_loses_only_what_a_server_cannot_store(has_consul_1_8: bool) -> None:
+    pair = Pair(0, {})
+    pair.secondary.has_consul_servers = lambda: has_consul_1_8
+    templated = await _copy_token(pair, templated_policies=[t.ACLTemplatedPolicy("builtin/dns")])
+    assert bool(templated.templated_policies) != has_consul_1_8
+    assert (await _copy_token(pair, type="client", rules='operator = "read"')).rules
+
+
+async def test_a_kind_that_a_server_of_the_secondary_cannot_read_is_reported_and_not_copied() -> (
+    None
+):
+    async with federated() as pair:
+        pair.secondary.has_consul_servers = lambda: True
+        await pair.primary.write("mesh", "mesh")
+        await asyncio.sleep(5)
+        assert "mesh/mesh" in pair.secondary.problems()["config-entries"]
+        assert pair.secondary.store.config_entries.get("mesh", "mesh").value is None
+
+
+@pytest.mark.parametrize("token", ["0-unknown", "z-unknown"])
+async def test_a_changed_token_ends_the_blocking_queries_of_the_old_one(token: str) -> None:
+    async with federated() as pair:
+        await asyncio.sleep(5)
+        pair.token = token
+        await asyncio.sleep(5)
+        assert "ACL not found" in pair.secondary.problems()["acl-policies"]
