@@ -31,6 +31,7 @@ from tests.property.wake_queries import FIELDS
 from tests.support.promotion_support import ACL, MASTER
 from tests.support.server_support import running, server_config
 
+PRIMARY_ACL = replace(ACL, tokens=AclTokens(master=MASTER))
 _DEFAULTS = from_map({"Kind": "service-defaults", "Name": "web"})
 EXAMPLES: dict[str, dict[str, Any]] = {
     **{method.name: fields[0] for method, fields in FIELDS.items()},
@@ -59,7 +60,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {
 async def leading_server(**settings: Any) -> AsyncIterator[Server]:
     """Yields the established leader of the primary `dc1`. By default, it does not retry a failed call."""
     defaults = {
-        "acl": replace(ACL, tokens=AclTokens(master=MASTER)),
+        "acl": PRIMARY_ACL,
         "connect_enabled": True,
         "rpc_hold_timeout_s": 0,
     }

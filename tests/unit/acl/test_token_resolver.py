@@ -25,6 +25,7 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 
 pytestmark = pytest.mark.deadline(30)
@@ -296,3 +297,14 @@ def test_invented_tokens_push_no_real_one_out_of_memory() -> None:
     assert memory.get("invented-0") is None
     memory.put("real", None)  # it was deleted
     assert memory.get("real") == (None, 0.0)
+
+
+async def test_a_change_on_the_servers_expires_cached_permissions_before_their_ttl() -> None:
+    world = World(token_ttl_s=0.01)  # the resolver's clock stands still
+    assert await world.reads()
+    assert world.resolver.known("s") is not None
+    del world.servers.policies["p"]
+    watcher = asyncio.ensure_future(world.resolver.watch_remote_rows())
+    await until(lambda: world.resolver.known("s") is None)
+    watcher.cancel()
+    assert not await world.reads()

@@ -248,3 +248,11 @@ async def test_a_foreign_id_cannot_be_taken_in_another_case(service_id: str, che
     await access.require_service_write("web", service("web", id="WEB1"), ["UP"])
     with pytest.raises(errors.PermissionDeniedError):
         await access.require_service_write("db", service("db", id=service_id), [check_id])
+
+
+@pytest.mark.parametrize(("token", "is_reported"), [("reader", False), ("db", True), ("", False)])
+async def test_only_a_caller_with_a_token_learns_that_rows_are_hidden(
+    token: str, is_reported: bool
+) -> None:
+    assert (await world().services(token)).is_filtered == is_reported
+    assert (await world().checks(token)).is_filtered == is_reported

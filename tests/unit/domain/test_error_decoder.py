@@ -160,3 +160,8 @@ def test_only_decoders_search_the_messages_of_errors() -> None:
     assert OTHER_DECODERS.keys() <= found.keys()
     new = {name: lines for name, lines in found.items() if name not in OTHER_DECODERS}
     assert not new, "catch a class of domain/errors.py, and add new ones to domain/error_decoder.py"
+
+
+@pytest.mark.parametrize("message", ["rpc error making call: Must provide key", "invalid timeout"])
+def test_a_refusal_is_not_mistaken_for_a_lost_response(message: str) -> None:
+    assert not isinstance(remote_error(message), decoder.UndecidedError)

@@ -133,6 +133,7 @@ def new_forwarder(
     hold_s: float = 0.1,
     datacenter: str = "dc1",
     on_apply: Callable[[], None] = lambda: None,
+    **options: Any,
 ) -> Forwarder:
     async def get(_request: Any, call: Call) -> Any:
         return RESPONSE
@@ -154,4 +155,4 @@ def new_forwarder(
         ]
     )
     config = ForwardConfig(datacenter, "dc1", hold_s)
-    return Forwarder(config, server, table, Metrics(), random.Random(0))
+    return Forwarder(config, server, table, Metrics(), random.Random(0), **options)

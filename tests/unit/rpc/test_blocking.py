@@ -171,3 +171,13 @@ def test_a_forwarded_query_may_wait_as_long_as_configured(requested_s: int, long
     """Consul #10299, #15541."""
     request = DCSpecificRequest(min_query_index=1, max_query_time_ns=requested_s * 10**9)
     assert deadline_of(request, 0, BlockingLimits(1600, 3200)) == longest_s + CALL_S
+
+
+@pytest.mark.virtual_time
+async def test_a_late_false_alarm_does_not_end_a_query_at_the_current_index() -> None:
+    table = _Table(5)
+    waiting = asyncio.ensure_future(block(table.query, 5, AHEAD_S * 10))
+    for index in (5, 6):
+        await asyncio.sleep(AHEAD_S * 2)
+        table.commit(index)
+    assert await waiting == (6, "value 6")

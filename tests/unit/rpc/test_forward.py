@@ -72,10 +72,11 @@ async def test_the_leader_serves_calls_itself_from_process_and_network() -> None
 
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+@pytest.mark.parametrize("limit", [7, 8])
 async def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
-    datacenter: str, monkeypatch: pytest.MonkeyPatch
+    limit: int, datacenter: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 8)
+    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", limit)
     server = FakeServer(
         led_by=server_at("s1"), known={"dc2": [server_at("s2")]}, outcomes=[encode(RESPONSE)]
     )
@@ -556,3 +557,24 @@ async def test_calls_of_other_agents_count_against_the_request_limits(
     assert await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
     with pytest.raises(errors.RetryLaterError):
         await forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER)
+
+
+@pytest.mark.parametrize("named", ["", "dc0", "dc1", "dc2"])
+async def test_a_write_for_the_primary_goes_there_whichever_datacenter_it_names(named: str) -> None:
+    server = FakeServer(is_leader=True, known={"dc1": [server_at("p")]}, outcomes=[encode(True)])
+    method = methods.FEDERATION_STATE_APPLY
+    await new_forwarder(server, datacenter="dc2").call(method, method.request(datacenter=named))
+    assert [to.datacenter for to, _, _ in server.sent] == ["dc1"]
+
+
+async def test_a_write_that_another_datacenter_cannot_store_is_not_sent() -> None:
+    def refuse(datacenter: str, _request: object) -> None:
+        raise errors.DomainError(f"{datacenter} is too old")
+
+    server = FakeServer(known={"dc2": [server_at("s", "dc2")]}, outcomes=[encode(True)])
+    forwarder = new_forwarder(server, check_write=refuse)
+    with pytest.raises(errors.DomainError, match="dc2 is too old"):
+        await forwarder.call(methods.KVS_APPLY, WRITE)
+    with pytest.raises(errors.DomainError, match="dc2 is too old"):
+        await forwarder.call_datacenter(methods.KVS_APPLY, "dc2", WRITE)
+    assert not server.sent

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from proconsul.app.server import Server
 from proconsul.domain.kv import types as kv
-from proconsul.raft.core.types import Config
 from proconsul.rpc import methods
 from proconsul.server.fsm import RaftFsm
+from proconsul.server.readiness import Readiness
+from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
@@ -84,7 +86,7 @@ async def test_a_server_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
 
 
 async def test_a_follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    long_timeouts = Config(1.0, 1.0, 1.0)  # a busy machine must not cost leadership
+    long_timeouts = RaftSection(1.0, 1.0, 1.0)  # a busy machine must not cost leadership
     leader = Server(server_config("s1", bootstrap=True, raft=long_timeouts), Metrics())
     config = server_config("s2", tmp_path, raft=long_timeouts)
     follower = Server(config, Metrics())
@@ -100,3 +102,12 @@ async def test_a_follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         async with running(again):
             await again.lan.join([f"{host}:{port}"])
             assert {keys for keys, _ in await _first_responses(again)} == {KEYS}
+
+
+def test_a_new_leader_serves_no_stale_reads_before_it_has_applied_its_log() -> None:
+    raft = SimpleNamespace(is_leader=True, is_rebuilding=False, leader_commit=3, applied_index=3)
+    readiness = Readiness(raft, lambda: None)
+    readiness.leader_appeared()
+    assert not readiness.has_caught_up()
+    readiness.became_whole()
+    assert readiness.has_caught_up()

@@ -17,6 +17,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import txn
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.queries.types import PreparedQuery, PreparedQueryRequest
 from proconsul.rpc import methods
 from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
 from proconsul.settings.acl import AclSettings
@@ -118,6 +119,7 @@ SERVICE = c.NodeService(service="web")
 SET = txn.TxnOp(service=txn.TxnServiceOp("set", "old", SERVICE))
 GET = txn.TxnOp(service=txn.TxnServiceOp("get", "old", SERVICE))
 SET_KEY = txn.TxnKVOp("set", DirEntry.of("mine"))
+QUERY = PreparedQueryRequest(query=PreparedQuery(id=NODE_ID))
 CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
 
 
@@ -138,6 +140,9 @@ CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
         (txn.TxnRequest(ops=[GET]), _of(service=SERVICE), False),
         (txn.TxnRequest(ops=[replace(SET, kv=SET_KEY)]), _of(service=SERVICE), False),
         (_of(service=SERVICE), txn.TxnRequest(ops=[GET]), True),
+        (txn.TxnRequest(ops=[txn.TxnOp(kv=SET_KEY), GET, SET]), _of(service=SERVICE), True),
+        (_of(checks=[CHECK]), c.DeregisterRequest(node="old", check_id="UP"), True),
+        (QUERY, QUERY, True),
     ],
 )
 def test_a_write_waits_for_the_writes_that_it_depends_on(
@@ -149,6 +154,7 @@ def test_a_write_waits_for_the_writes_that_it_depends_on(
         c.RegisterRequest: MessageType.REGISTER,
         c.DeregisterRequest: MessageType.DEREGISTER,
         txn.TxnRequest: MessageType.TXN,
+        PreparedQueryRequest: MessageType.PREPARED_QUERY,
     }
     changed = rows_of(types[type(in_flight)], in_flight, fsm.store)
     needed = rows_of(types[type(authorizing)], authorizing, fsm.store, authorizing=True)

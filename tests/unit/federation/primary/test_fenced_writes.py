@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.app.server import Server
-from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.cluster.rate import Signal
+from proconsul.domain.acl.requests import ACLLoginParams
+from proconsul.domain.acl.types import ACLAuthMethod, ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.promotion import HANDOVER, Handover
+from proconsul.domain.federation.states import FederationState
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc.methods import METHODS
+from proconsul.server.replication.replicator import ReplicationStatus
+from tests.support.issuer_support import Issuer
 from tests.support.promotion_support import federation
-from tests.support.single_server import call, error_of, leading_server
+from tests.support.single_server import PRIMARY_ACL, call, error_of, leading_server
 
 FENCED = "nothing was written, because dc2 is being promoted"
 NOT_SHARED = {
@@ -91,3 +99,70 @@ async def test_writes_that_were_held_back_go_to_the_new_primary(
         assert (await call(new, "ACL.PolicyRead", datacenter="dc2", policy_id=policy.id)).policy
         assert (await call(new, "ACL.RoleRead", datacenter="dc2", role_id=role.id)).role
         assert new.store.acl.token_by_secret(token.secret_id).value
+
+
+async def test_the_target_is_compared_only_after_admitted_writes_have_ended(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with leading_server() as server:
+        context, asked_at = server.context, asyncio.Future[int]()
+
+        async def catch_up(_method: object, _request: object) -> None:
+            asked_at.set_result(server.raft.applied_index)
+            await asyncio.Future()
+
+        monkeypatch.setattr(context, "call", catch_up)
+        async with context.shared_writes.admit():
+            await _begin_handover(server)
+            for _ in range(5):
+                await context.barrier()
+            assert not asked_at.done()
+            index = server.raft.applied_index
+        assert await asked_at > index, "a barrier must flush the commands of cancelled requests"
+
+
+@pytest.mark.parametrize("behind", ["acl-tokens", "config-entries", "intentions"])
+async def test_a_target_has_caught_up_only_if_it_has_copied_every_kind(
+    monkeypatch: pytest.MonkeyPatch, behind: str
+) -> None:
+    copied = ReplicationStatus(running=True, last_success=1.0)
+    replicators = {
+        kind: SimpleNamespace(status=copied, round_ended=Signal())
+        for kind in ("acl-tokens", "config-entries", "intentions")
+    }
+
+    async def restart() -> None:
+        replicators[behind].status = ReplicationStatus(running=True)
+
+    monkeypatch.setattr(handover, "CATCH_UP_S", 0.001)
+    with pytest.raises(DomainError, match=f"{behind}: the first comparison has not ended"):
+        await handover.catch_up(replicators, restart)
+
+
+async def test_a_leader_that_does_not_copy_tokens_cannot_catch_up() -> None:
+    acl = replace(PRIMARY_ACL, enable_token_replication=False)
+    async with leading_server(acl=acl) as server:
+        assert "does not copy tokens" in await error_of(server, "Federation.CatchUp", primary="dc1")
+
+
+async def test_a_leader_that_copies_from_another_primary_has_not_caught_up(tmp_path: Path) -> None:
+    async with federation(tmp_path) as fed:
+        with pytest.raises(DomainError, match="it copies from dc1"):
+            await call(fed.servers["dc2"], "Federation.CatchUp", datacenter="dc2", primary="dc3")
+
+
+async def test_no_datacenter_is_removed_during_a_handover() -> None:
+    async with leading_server() as server:
+        await call(server, "FederationState.Apply", op="upsert", state=FederationState("dc3"))
+        await _begin_handover(server)
+        assert FENCED in await error_of(server, "Federation.Remove", target="dc3")
+
+
+async def test_a_login_issues_no_token_during_a_handover() -> None:
+    async with leading_server() as server:
+        issuer = Issuer()
+        method = ACLAuthMethod("m", type="jwt", config=issuer.config(), token_locality="global")
+        await call(server, "ACL.AuthMethodSet", auth_method=method)
+        await _begin_handover(server)
+        login = ACLLoginParams("m", issuer.sign())
+        assert FENCED in await error_of(server, "ACL.Login", token="", auth=login)

@@ -387,3 +387,14 @@ async def test_backoff_is_bounded_and_can_be_hurried() -> None:
     await asyncio.sleep(0)
     signal.fire()
     assert await waiting is True
+
+
+async def test_a_new_leader_publishes_only_what_differs_from_the_stored_state() -> None:
+    gateway = gateway_node(LOCAL)
+    server = FakeServer(gateways=[gateway], own={"dc2": state("dc2", gateway)})
+    async with publishing(server):
+        await asyncio.sleep(0.01)
+        assert not server.sent
+        server.gateways = []
+        server.wake()
+        await until(lambda: server.sent)

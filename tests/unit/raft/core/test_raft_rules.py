@@ -8,12 +8,22 @@ import pytest
 
 from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import Raft
-from proconsul.raft.core.types import Config, HardState, RaftOutput, Reply, Role, Send, SnapshotMeta
+from proconsul.raft.core.types import (
+    Config,
+    HardState,
+    RaftOutput,
+    Reply,
+    Role,
+    Send,
+    SnapshotMeta,
+    Verified,
+)
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
     Configuration,
     Entry,
+    InstallSnapshotRequest,
     LogType,
     RaftPeer,
     RaftResponse,
@@ -31,9 +41,9 @@ def _entries(first: int, *terms: int) -> list[Entry]:
     return [Entry(first + i, term, LogType.COMMAND, b"") for i, term in enumerate(terms)]
 
 
-def _server(*terms: int, config: Config | None = None) -> Raft:
-    """Server "a" with the members of `THREE` in entry 1 and commands of these terms behind it."""
-    first = Entry(1, 1, LogType.CONFIGURATION, encode_configuration(THREE))
+def _server(*terms: int, config: Config | None = None, members: Configuration = THREE) -> Raft:
+    """Server "a" with its members in entry 1 and commands of these terms behind it."""
+    first = Entry(1, 1, LogType.CONFIGURATION, encode_configuration(members))
     log = Log(MemoryLogStore([first, *_entries(2, *terms)]))
     hard = HardState(max(terms, default=1))
     raft = Raft(config or Config(), "a", "a", log, hard, None, random.Random(1))
@@ -190,3 +200,35 @@ def test_a_busy_leader_waits_longer_before_it_sends_only_the_commit_index(
     raft.propose([(LogType.COMMAND, b"")] * count, 0.03)
     confirm(0.03)
     assert raft.get_timer() == pytest.approx(0.03 + delay_s)
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_a_verification_needs_a_majority_of_the_voters(size: int) -> None:
+    voters = [RaftPeer(Suffrage.VOTER, name, name) for name in "abcde"[:size]]
+    raft = _server(members=Configuration((*voters, RaftPeer(Suffrage.NONVOTER, "n", "n"))))
+    raft.request(0, TimeoutNowRequest(), 0.0)
+    for send in [s for out in _outputs(raft) for s in out.send_durable if isinstance(s, Send)]:
+        raft.response(send.rid, RequestVoteResponse(raft.state.term, granted=True), 0.0)
+    _outputs(raft)
+    raft.verify("read", 0.0)
+    asked = {send.server_id: send.rid for out in _outputs(raft) for send in out.send}
+    for votes, name in enumerate("nbcde"[:size], start=1):  # the leader's own vote is the first
+        raft.response(asked[name], AppendEntriesResponse(raft.state.term, 1, success=True), 0.0)
+        events = [event for out in _outputs(raft) for event in out.events]
+        assert (Verified("read", ok=True) in events) == (votes == size // 2 + 1)
+
+
+def test_a_verification_fails_if_the_leader_is_deposed_first() -> None:
+    raft = _server(1)
+    _elected(raft, 0.1)
+    raft.verify("read", 0.1)
+    raft.request(0, AppendEntriesRequest(77, b"b", 0, 0), 0.2)
+    events = [event for out in _outputs(raft, 0.2) for event in out.events]
+    assert [event.ok for event in events if isinstance(event, Verified)] == [False]
+
+
+def test_a_snapshot_of_a_former_leader_is_refused() -> None:
+    raft = _server(3)
+    raft.request(0, InstallSnapshotRequest(2, b"b", 9, 2, encode_configuration(THREE), 1, 0), 0.0)
+    (reply,) = [reply for out in _outputs(raft) for reply in (*out.send, *out.send_durable)]
+    assert (reply.response.term, reply.response.success) == (3, False)

@@ -120,3 +120,19 @@ async def test_one_denied_operation_stops_the_whole_transaction() -> None:
     response = await _call(server, model, "Txn.Apply", ops=ops)
     assert [error.op_index for error in response.errors] == [1]
     assert _stored(server) == set(KEYS)
+
+
+async def test_a_visible_key_beside_a_folder_does_not_mask_a_hidden_one_inside() -> None:
+    server = await _fill(ServerInMemory())
+    for hidden, is_reported in (("a/b", True), ("a", True), ("ab", False)):
+        model = AclModel("key", [(False, hidden, "deny")], default_allow=True)
+        response = await _call(server, model, "KVS.List", key="a", token="t")
+        assert bool(response.is_filtered) == is_reported, hidden
+
+
+async def test_a_lock_with_a_malformed_session_does_not_reach_the_log() -> None:
+    server, entry = ServerInMemory(), DirEntry.of("a", session="short")
+    index, model = server.index, AclModel("key", [], default_allow=True)
+    with pytest.raises(ProconsulError, match="UUID must be 36 characters"):
+        await _call(server, model, "KVS.Apply", op="lock", dir_ent=entry)
+    assert server.index == index

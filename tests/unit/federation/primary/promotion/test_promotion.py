@@ -11,17 +11,20 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
-from proconsul.domain.federation.roles import ROLES
+from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc import methods
+from proconsul.server.roles import RoleTracker
 from proconsul.settings.acl import AclSettings
+from proconsul.state.store import Store
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from tests.support.promotion_support import ACL, MASTER, federation
-from tests.support.server_support import client, running
+from tests.support.server_support import client, identity, running
+from tests.support.single_server import leading_server
 
 
 async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None:
@@ -253,3 +256,18 @@ async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(
         async with running(agent):
             await agent.lan.join([host_port(fed.servers["dc1"].lan.local().address)])
             await until(lambda: agent.config.identity.primary_datacenter == "dc2")
+
+
+async def test_a_leader_stores_a_removal_that_it_learns_from_another_datacenter() -> None:
+    async with leading_server() as server:
+        server.context.roles.learn(roles := Roles().with_removal("dc3", removed=True))
+        await until(lambda: server.store.metadata.get(ROLES).value == roles)
+
+
+def test_leader_routines_restart_at_each_promotion_but_not_at_a_removal() -> None:
+    tracker, epochs = RoleTracker(identity("s1"), Store()), []
+    tracker.on_promotion = lambda: epochs.append(tracker.current.latest.epoch)
+    tracker.learn(tracker.current.with_removal("dc3", removed=True))
+    tracker.learn(tracker.current.promoted(Promotion(1, 0, "dc2", "dc1")))
+    tracker.learn(tracker.current.promoted(Promotion(2, 0, "dc2", "dc1", forced=True)))
+    assert epochs == [1, 2]

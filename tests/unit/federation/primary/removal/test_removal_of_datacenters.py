@@ -6,24 +6,29 @@ import asyncio
 import re
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.federation.states import FederationState
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.client import enrol
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
-from proconsul.rpc.server.removed_peers import datacenters_of
+from proconsul.rpc.server.removed_peers import RemovedPeers, datacenters_of
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 from tests.support.grpc_support import connected
 from tests.support.promotion_support import federation
+from tests.support.single_server import call, leading_server
 
 cluster = pytest.fixture(started_primary, name="cluster")
 
@@ -159,3 +164,51 @@ def test_a_handshake_refuses_exactly_the_removed_datacenters(default_allows: boo
         if re.fullmatch(matcher.safe_regex.regex, f"spiffe://a/ns/default/dc/{name}/svc/web")
     ]
     assert accepted == ["dc", "dc1", "dc30", "eu-2"]
+
+
+@pytest.mark.parametrize(
+    ("datacenters", "is_refused"),
+    [("dc3", True), ("dc3 dc4", True), ("dc1 dc3 dc4", False), ("dc1", False), ("", False)],
+)
+async def test_a_peer_is_cut_off_if_all_its_datacenters_are_removed(
+    datacenters: str, is_refused: bool
+) -> None:
+    names = tuple(f"server.{name}.consul" for name in datacenters.split())
+    stream, peers = SimpleNamespace(peer=PeerInfo(("10.0.0.1", 1), names)), RemovedPeers("consul.")
+    steps = []
+
+    async def handle() -> None:
+        steps.append("begun")
+        peers.refuse(frozenset({"dc3", "dc4"}))
+        for _ in range(3):
+            await asyncio.sleep(0)
+        steps.append("ended")
+
+    await peers.serve(stream, handle)
+    await peers.serve(stream, handle)
+    assert steps == (["begun"] if is_refused else ["begun", "ended"] * 2)
+
+
+async def test_a_removal_closes_our_connections_to_the_datacenter(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with leading_server() as server:
+        closed: list[str] = []
+        monkeypatch.setattr(server.network.connections, "disconnect", closed.append)
+        server.context.roles.learn(Roles().with_removal("dc3", removed=True))
+        await until(lambda: closed == ["dc3"])
+
+
+async def test_a_removal_counts_failed_servers_but_not_those_that_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with leading_server() as server:
+        own = server.lan.local()
+        others = [
+            replace(own, name=status.name, status=status, tags={**own.tags, "dc": "dc3", "id": ""})
+            for status in (MemberStatus.FAILED, MemberStatus.LEFT)
+        ]
+        await call(server, "FederationState.Apply", op="upsert", state=FederationState("dc3"))
+        monkeypatch.setattr(server.lan, "members", lambda: [own, *others])
+        removal = await call(server, "Federation.Remove", target="dc3", dry_run=True)
+        assert removal.servers == ("FAILED.dc3",)
