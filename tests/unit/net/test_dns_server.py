@@ -31,7 +31,7 @@ async def serving(
     handler: Callable[..., Any],
     host: str = "127.0.0.1",
 ) -> AsyncIterator[tuple[int, DnsListener]]:
-    """Run `client(port, listener)` beside a listener."""
+    """Yields the port of a running listener, and that listener."""
     listener = DnsListener(handler)
     port = await listener.listen(host, 0)
     try:

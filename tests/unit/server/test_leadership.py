@@ -36,7 +36,7 @@ def _quick_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
 async def _three_servers(
     tmp_path: Path, hold_s: float = 30.0
 ) -> AsyncIterator[tuple[Server, list[Server]]]:
-    """Run `test(leader, the others)`. Elections are as slow as `ELECTION_S`, except the first."""
+    """Yields the leader and the others. Elections are as slow as `ELECTION_S`, except the first."""
     slow = RaftSection(ELECTION_S, ELECTION_S, ELECTION_S)
     servers = []
     for name in ("s1", "s2", "s3"):

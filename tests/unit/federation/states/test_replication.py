@@ -186,7 +186,7 @@ def test_applying_the_difference_makes_equal(
 async def replicating(
     server: FakeServer,
 ) -> AsyncIterator[Replicator]:
-    """Run the loop beside `test`."""
+    """Yields a replicator whose loop runs."""
     locator = GatewayLocator("dc2", "dc1", random.Random(1))
     locator.set_leader(True)
     routine = FederationStates(server, FederationStateAntiEntropy(server), locator).replicator(

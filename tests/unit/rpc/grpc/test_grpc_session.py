@@ -21,7 +21,7 @@ pytestmark = pytest.mark.virtual_time
 
 @asynccontextmanager
 async def grpc_session() -> AsyncIterator[tuple[GrpcClient, asyncio.Task[None]]]:
-    """Runs a test against a server that repeats a request 1,000 times. Nothing may stay behind."""
+    """Yields a client of a server that repeats a request 1,000 times. Nothing may stay behind."""
 
     async def handle(call: grpc.GrpcCall) -> None:
         await call.send(await call.request() * 1000)
