@@ -72,11 +72,10 @@ async def test_the_leader_serves_calls_itself_from_process_and_network() -> None
 
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
-@pytest.mark.parametrize("limit", [7, 8])
 async def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
-    limit: int, datacenter: str, monkeypatch: pytest.MonkeyPatch
+    datacenter: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", limit)
+    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 8)
     server = FakeServer(
         led_by=server_at("s1"), known={"dc2": [server_at("s2")]}, outcomes=[encode(RESPONSE)]
     )
@@ -101,7 +100,7 @@ async def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
 async def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 64)
+    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 62)  # it leaves odd remainders
     monkeypatch.setattr("proconsul.rpc.admission.caller", lambda *_, **__: ANONYMOUS)
     server = FakeServer(led_by=server_at("s1"), outcomes=[encode(RESPONSE)])
     server.before_send = lambda _: asyncio.sleep(1)
@@ -112,7 +111,7 @@ async def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
         results = await asyncio.gather(*calls, return_exceptions=True)
         return sum(not isinstance(result, BusyError) for result in results)
 
-    assert await asyncio.gather(*map(responded, "abcd")) == [32, 16, 8, 4]
+    assert await asyncio.gather(*map(responded, "abcd")) == [31, 16, 8, 4]
 
 
 def test_the_limit_of_forwarded_queries_follows_that_of_connections() -> None:
