@@ -7,12 +7,13 @@ from typing import Any
 from proconsul.mesh.xds.server import XdsConfig, XdsServer
 from proconsul.mesh.xds.stream import ResourceWatch
 from proconsul.rpc.grpc.ports import GrpcPorts
+from proconsul.settings.http import UnixSockets
 
 
 class ControlPlane(XdsServer):
     def __init__(self, watch: ResourceWatch, **config: Any) -> None:
         super().__init__(XdsConfig(**config), watch)
-        self.listeners = GrpcPorts(self.serve)
+        self.listeners = GrpcPorts(self.serve, UnixSockets())
         self.ports: list[int] = []
 
     async def start(self, port: int = 0, host: str = "127.0.0.1") -> None:

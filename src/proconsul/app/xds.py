@@ -32,7 +32,7 @@ async def serve_xds(
     ended: asyncio.Event,
     audit: RpcAudit | None,
 ) -> None:
-    """Serve until the agent has ended.
+    """Serves until the agent stops.
 
     Envoy's types take tens of MB, so they are loaded only for the first proxy, or the first request with TLS.
     """
@@ -44,7 +44,8 @@ async def serve_xds(
         await ready.wait()
         await server.serve(stream)
 
-    async with TaskScope("proxies") as scope, aclosing(GrpcPorts(serve)) as ports:
+    ports = GrpcPorts(serve, config.unix_sockets)
+    async with TaskScope("proxies") as scope, aclosing(ports):
         plain, with_tls = config.addresses.grpc, config.addresses.grpc_tls
         if secure is not None:
             await _listen_with_tls(ports, config, secure)
@@ -125,7 +126,7 @@ async def _until_wanted(agent: Agent, wanted: asyncio.Event) -> None:
 
 
 async def _first_proxy(agent: Agent) -> None:
-    """Return once a proxy or gateway is registered."""
+    """Returns once a proxy or gateway is registered."""
     changed = asyncio.Event()
     unsubscribe = agent.local.subscribe(changed.set)
     try:

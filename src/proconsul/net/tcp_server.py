@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import shutil
 from collections.abc import Awaitable, Callable
 from typing import cast
 
@@ -13,6 +15,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.tcp")
+
+BACKLOG = 1024
 
 
 class TcpServer:
@@ -55,13 +59,15 @@ class TcpServer:
         """Begins to listen. Raises OSError, which names the address, if it cannot be bound."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(
-            lambda: TcpStream(self._accepted), host, port, backlog=1024
+            lambda: TcpStream(self._accepted), host, port, backlog=BACKLOG
         )
 
     async def start_unix(self, path: str) -> None:
         """Begins to listen on a Unix socket instead. Raises OSError."""
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_unix_server(lambda: TcpStream(self._accepted), path)
+        self._server = await loop.create_unix_server(
+            lambda: TcpStream(self._accepted), path, backlog=BACKLOG
+        )
 
     def stop_listening(self) -> None:
         """Accepts no more connections. The present ones are still served."""
@@ -99,3 +105,13 @@ class TcpServer:
             raise
         finally:
             await stream.aclose()
+
+
+def set_permissions(path: str, mode: int | None, user: str, group: str) -> None:
+    """Sets a socket's mode and owner, if given. Raises OSError, and LookupError for an unknown name."""
+    if user:
+        shutil.chown(path, user=int(user) if user.isdigit() else user)
+    if group:
+        shutil.chown(path, group=int(group) if group.isdigit() else group)
+    if mode is not None:
+        os.chmod(path, mode)

@@ -33,5 +33,5 @@ def refuse_cross_origin(request: Request, response_headers: Mapping[str, str]) -
         raise HttpError(
             403,
             "Cross-origin request refused. To admit the web page, name its origin as "
-            "Access-Control-Allow-Origin in http_config.http.response_headers",
+            "Access-Control-Allow-Origin in http_config.response_headers",
         )

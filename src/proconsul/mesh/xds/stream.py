@@ -1,7 +1,7 @@
 """The stream of one Envoy: it translates gRPC into calls of `subscriptions`.
 
 A stream has three tasks: one sends, one reads, and one follows the proxy's resources. The last two only note
-what is new and wake the first. So every burst of changes becomes one push, and a slow Envoy holds up nobody.
+what is new and wake the first. So changes are batched into one push, and a slow Envoy delays no other.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ LARGE_RESPONSE_WAIT_S = 0.05
 _LOGGED_CHARS_MAX = 4096
 
 ResourceWatch = Callable[[str, str, str], AsyncGenerator[ResourceSet, None]]
-"""Gives the resources of a proxy, by its id and the token that its Envoy shows, whenever they change.
+"""Yields the resources of a proxy, by its id and the token of its Envoy, whenever they change.
 
 The third argument is the trust domain in the names of the clusters that Envoy already has, or "".
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
@@ -226,7 +226,7 @@ class XdsStream:
         )
 
     async def _follow(self, naming_domain: str) -> None:
-        """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
+        """Keeps the target up to date. An error ends the stream, and Envoy reconnects later."""
         try:
             watching = self._shared.watch(self._proxy_id, self._call.token, naming_domain)
             async with contextlib.aclosing(watching):

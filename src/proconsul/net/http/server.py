@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import shutil
 import ssl
 import stat
 import time
@@ -19,6 +18,7 @@ from proconsul.net.http.message import Request, Response
 from proconsul.net.http.protocol import Admit, HttpConnection, RequestHandler
 from proconsul.net.http.spool import Spools
 from proconsul.net.http.tls_listener import TlsListener
+from proconsul.net.tcp_server import set_permissions
 from proconsul.net.tls import TlsStream
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
@@ -160,12 +160,7 @@ class HttpServer:
             )
         else:
             await self._add_tls_listener(tls, handshake_timeout_s).server.start_unix(path)
-        if user:
-            shutil.chown(path, user=int(user) if user.isdigit() else user)
-        if group:
-            shutil.chown(path, group=int(group) if group.isdigit() else group)
-        if mode is not None:
-            os.chmod(path, mode)
+        set_permissions(path, mode, user, group)
         self._unix_paths.append((path, os.stat(path).st_ino))
 
     async def aclose(self, grace_s: float = 1.0) -> None:

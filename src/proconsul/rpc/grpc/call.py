@@ -14,6 +14,7 @@ from h2.exceptions import H2Error
 from proconsul.net.http2 import Http2Driver
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.limits import SharedLimits
+from proconsul.runtime.clients import client
 from proconsul.util.errors import ProconsulError
 
 TOKEN_KEY = "x-consul-token"
@@ -72,7 +73,9 @@ class GrpcCall:
         self.subject = ""
         """The service, entry or proxy that the call is about. Handlers set it for the audit log."""
         self.response_metadata: dict[str, str] = {}
-        """Is sent before the first response."""
+        """These headers are sent before the first response."""
+        self.client = client.get()
+        """The client that the handler has identified. Its share of time is used to read the requests."""
         self.task: asyncio.Task[None] | None = None
         self.unread = bytearray()
         self._window = WINDOW_BYTES
@@ -83,6 +86,7 @@ class GrpcCall:
         self, bytes_max: int, too_large: Status = Status.RESOURCE_EXHAUSTED
     ) -> bytes | None:
         """Returns the next request, or None after the last. It has no deadline. Raises `GrpcError`."""
+        self.client = client.get()
         if not await self._buffer(1):
             return None
         await self._buffer(PREFIX_BYTES)

@@ -9,8 +9,9 @@ from functools import partial
 
 from proconsul.net.stream import PushStream
 from proconsul.net.tcp import TcpStream
-from proconsul.net.tcp_server import TcpServer
+from proconsul.net.tcp_server import TcpServer, set_permissions
 from proconsul.net.tls import server_handshake
+from proconsul.settings.http import UnixSockets
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
@@ -23,8 +24,10 @@ CONNECTIONS_MAX = 2100
 class GrpcPorts:
     """Accepts connections, and passes each to `serve` once the peer has sent something."""
 
-    def __init__(self, serve: Callable[[PushStream], Awaitable[None]]) -> None:
-        self._serve = serve
+    def __init__(
+        self, serve: Callable[[PushStream], Awaitable[None]], sockets: UnixSockets
+    ) -> None:
+        self._serve, self._sockets = serve, sockets
         self._listeners: list[TcpServer] = []
 
     async def listen(
@@ -41,8 +44,12 @@ class GrpcPorts:
         try:
             if isinstance(address, str):
                 await listener.start_unix(address)
+                mode = int(self._sockets.mode, 8) if self._sockets.mode else None
+                set_permissions(address, mode, self._sockets.user, self._sockets.group)
             else:
                 await listener.start(*address)
+        except LookupError as error:
+            raise ConfigError(f"unix_sockets: {error}") from error
         except OSError as error:
             setting = "ports.grpc_tls" if tls else "ports.grpc"
             problem = f"cannot serve gRPC on {format_address(address)}: {error}; change {setting}"

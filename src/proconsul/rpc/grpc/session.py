@@ -19,6 +19,7 @@ from proconsul.net.stream import PushStream, StreamError, hold_unfinished
 from proconsul.rpc.grpc.call import REQUEST_BYTES_MAX, STALL_S, GrpcCall, GrpcError, Status
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.server.listener import StreamSlot
+from proconsul.runtime.clients import client, set_if_changed
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
@@ -78,6 +79,8 @@ class GrpcSession:
                 if self._driver.http2.inbound_flow_control_window < CONNECTION_WINDOW_BYTES:
                     self._driver.http2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
                 if call:
+                    # Otherwise a flood on anonymous connections would starve this one.
+                    set_if_changed(client, call.client)
                     call.feed(event.data, event.flow_controlled_length)
             case events.StreamEnded() if call:
                 call.feed(b"", 0, is_last=True)
@@ -87,7 +90,8 @@ class GrpcSession:
                 pass
 
     def _begin(self, event: events.RequestReceived) -> None:
-        metadata = {k.decode("latin-1"): v.decode("latin-1") for k, v in event.headers}
+        # The first value of a repeated header counts, as in Consul.
+        metadata = {k.decode("latin-1"): v.decode("latin-1") for k, v in reversed(event.headers)}
         call = self._calls[event.stream_id] = GrpcCall(
             self._driver, event.stream_id, self._stream.peer, metadata, self._limits, self._hold
         )

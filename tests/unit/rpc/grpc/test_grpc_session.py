@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 
+from proconsul.net import http2
 from proconsul.net.stream import StreamError
 from proconsul.rpc.grpc import session as grpc
 from proconsul.rpc.limits import SharedLimits
+from proconsul.runtime import clients
 from tests.support.grpc_support import GrpcClient, StatusError
 from tests.support.memory_stream import memory_pair
 
@@ -24,6 +26,7 @@ async def grpc_session() -> AsyncIterator[tuple[GrpcClient, asyncio.Task[None]]]
     """Yields a client of a server that repeats a request 1,000 times. Nothing may stay behind."""
 
     async def handle(call: grpc.GrpcCall) -> None:
+        clients.client.set("authenticated")
         await call.send(await call.request() * 1000)
 
     tasks_before = asyncio.all_tasks()
@@ -71,6 +74,21 @@ async def test_an_idle_peer_stays_for_as_long_as_it_responds_to_pings() -> None:
             await asyncio.wait_for(client.receive(1), 10 * grpc.KEEPALIVE_S)
         assert not serving.done()
         await asyncio.wait_for(serving, 2 * grpc.KEEPALIVE_S + 1)
+
+
+async def test_frames_are_read_in_the_time_of_the_client_that_the_handler_identified(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    flows = []
+
+    async def checkpoint() -> None:
+        flows.append(clients.client.get())
+        await asyncio.sleep(0.001)
+
+    monkeypatch.setattr(http2, "checkpoint", checkpoint)
+    async with grpc_session() as (client, _):
+        await client.receive(await client.call("/", b"a"))
+    assert (flows[0], flows[-1]) == ("", "authenticated")
 
 
 ATTACKS = {

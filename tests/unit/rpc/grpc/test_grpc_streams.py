@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, nullcontext
+from pathlib import Path
 
 import grpc
 import pytest
@@ -14,6 +15,7 @@ from proconsul.rpc.grpc.ports import GrpcPorts
 from proconsul.rpc.grpc.service import GrpcMethod, GrpcRouter
 from proconsul.rpc.grpc.session import GrpcSession
 from proconsul.rpc.limits import SharedLimits
+from proconsul.settings.http import UnixSockets
 from proconsul.testing.waiting import until
 
 
@@ -27,7 +29,8 @@ async def _connected() -> AsyncIterator[tuple[grpc.aio.Channel, SharedLimits]]:
     methods = [GrpcMethod("/t/Echo", _echo), GrpcMethod("/t/Deaf", lambda _: asyncio.Future())]
     router, limits = GrpcRouter(methods, {}, lambda _: None, lambda *_: None), SharedLimits()
     ports = GrpcPorts(
-        lambda stream: GrpcSession(stream, router.handle, limits, nullcontext).serve()
+        lambda stream: GrpcSession(stream, router.handle, limits, nullcontext).serve(),
+        UnixSockets(),
     )
     async with aclosing(ports), asyncio.timeout(60):
         _, port = (await ports.listen(("127.0.0.1", 0))).address
@@ -59,3 +62,10 @@ async def test_a_handler_that_does_not_read_holds_one_window_and_blocks_no_other
         assert await channel.unary_unary("/t/Echo")(bytes(1 << 20)) == bytes(1 << 20)
         assert limits.unfinished.total < WINDOW_BYTES + 5000
         deaf.cancel()
+
+
+async def test_a_unix_socket_gets_the_configured_permissions(tmp_path: Path) -> None:
+    ports = GrpcPorts(lambda stream: stream.aclose(), UnixSockets(mode="660"))
+    async with aclosing(ports):
+        await ports.listen(str(tmp_path / "s"))
+        assert (tmp_path / "s").stat().st_mode & 0o777 == 0o660
