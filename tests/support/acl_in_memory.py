@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.rpc.table import Method
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
 from proconsul.settings.acl import AclSettings

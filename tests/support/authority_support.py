@@ -10,7 +10,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.log.messages import MessageType, encode_command
@@ -25,6 +24,7 @@ from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationSource
 from proconsul.server.replication.source import Primary

@@ -11,7 +11,6 @@ from typing import Any
 from msgspec.structs import asdict
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.cluster.router import Router
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import Replica, ServerSet
@@ -25,6 +24,7 @@ from proconsul.federation.states.endpoints import federation_states
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext

@@ -15,7 +15,6 @@ from typing import Any
 from uuid import UUID
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.log.messages import MessageType
@@ -35,6 +34,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.table import EndpointTable, Method
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.routes import ServerRoutes

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
-from proconsul.cluster.rate import RateLimiter
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Method
+from proconsul.runtime.backoff import RateLimiter
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationStatus, RoundProgress
 from proconsul.server.replication.source import Primary

@@ -8,7 +8,6 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.explanation import collector, facts
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.acl import enforce
@@ -28,6 +27,7 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.pki.ca import create_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
+from proconsul.runtime.wakeup import Signal
 from tests.support.blocking import run_blocking
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, registration

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Generic, NamedTuple, TypeVar
 
+from proconsul.acl.filtering import require
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, TokenResolver
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
@@ -142,7 +143,7 @@ class Access:
         found = self._local.service(service_id)
         if found is not None and authorizer.service_read(found.service):
             return found
-        _require(authorizer.node_read(self._node) or authorizer.service_write_any())
+        require(authorizer.node_read(self._node) or authorizer.service_write_any())
         return None
 
     # -- reads -----------------------------------------------------------------------------
@@ -199,16 +200,14 @@ class Access:
         service_id = service.id or service.service
         # Servers refuse a foreign ID in another case, but not its deregistration with the agent's token.
         for other in self._local.services_in_any_case(service_id):
-            if not authorizer.service_write(other.service):
-                raise MissingPermissionError("service:write", service.service)
+            require(authorizer.service_write(other.service), "service:write", service.service)
         existing, names = self._local.service(service_id), [service.service]
         if go_lower(service_id) == CONSUL_SERVICE:  # only the catalog has it
             names.append(CONSUL_SERVICE)
         if service.kind == CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
         for name in names:
-            if not authorizer.service_write(name):
-                raise MissingPermissionError("service:write", name)
+            require(authorizer.service_write(name), "service:write", name)
         approved = raw_settings_of(existing.proxy) if existing else ()
         authorize_raw_settings(authorizer, raw_settings_of(service.proxy), approved)
         for check_id in dict.fromkeys(map(go_lower, check_ids)):
@@ -224,7 +223,7 @@ class Access:
             # For other nodes, the servers check the token.
             if check.alias_service and not check.alias_node:
                 followed = self._local.service(check.alias_service)
-                _require(followed is None or authorizer.service_read(followed.service))
+                require(followed is None or authorizer.service_read(followed.service))
 
     def authorize_service_update(self, authorizer: Authorizer, service_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this service.
@@ -291,8 +290,3 @@ class Access:
             )
         if not service and not authorizer.node_write(self._node):
             raise MissingPermissionError("node:write", self._node)
-
-
-def _require(allowed: bool) -> None:
-    if not allowed:
-        raise PermissionDeniedError

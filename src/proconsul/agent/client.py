@@ -21,7 +21,6 @@ from proconsul.cluster.pools import GossipSettings, make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_members import server_of
-from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
@@ -184,11 +183,7 @@ class ClientCore:
             await asyncio.sleep(MEASURE_S)
 
     async def _rebalance(self) -> None:
-        await self.router.rebalance_forever(self._ping, self.lan.member_count)
-
-    async def _ping(self, server: ServerMeta) -> bool:
-        deadline = asyncio.get_running_loop().time() + PING_S
-        return await self.pool.ping(server.destination, deadline)
+        await self.router.rebalance_forever(self.pool, PING_S, self.lan.member_count)
 
     async def leave(self) -> None:
         """Leave the pool."""

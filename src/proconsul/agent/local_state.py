@@ -14,10 +14,10 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.agent.capacity import Capacity
-from proconsul.agent.spellings import Spellings
 from proconsul.domain.catalog.types import CRITICAL, HealthCheck, NodeService
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import Spellings
 
 
 class LocalStateError(ProconsulError):

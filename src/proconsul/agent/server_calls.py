@@ -30,6 +30,7 @@ from proconsul.rpc.table import Method, QueryT, RequestT, ResponseT, Routing
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -175,10 +176,8 @@ class ServerCalls:
     async def _pause(self, had_server: bool) -> None:
         step = self._hold_s / 16
         self.servers_changed.clear()
-        try:
-            async with asyncio.timeout(self._rng.uniform(step / 8, step)):
-                if had_server:
-                    await asyncio.sleep(step)
-                await self.servers_changed.wait()
-        except TimeoutError:
-            return
+        pause_s = self._rng.uniform(step / 8, step)
+        if had_server:
+            await asyncio.sleep(pause_s)
+        else:
+            await wait_for_event(self.servers_changed, pause_s)

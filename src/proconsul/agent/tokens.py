@@ -11,13 +11,12 @@ import asyncio
 import hmac
 import json
 import logging
-import os
-import tempfile
 from collections.abc import Callable, Mapping
 from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
+from proconsul.runtime import atomic_file
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
@@ -171,19 +170,8 @@ class AgentTokens:
             for kind, held in tokens_held.items()
             if held.token and held.by_api
         }
-        temporary = ""
         try:
-            # The file is readable only for us, and is renamed at the end, so that it is always complete.
-            with tempfile.NamedTemporaryFile(
-                dir=self._path.parent, prefix=f"{FILE}.", delete=False
-            ) as file:
-                temporary = file.name
-                file.write(json.dumps(tokens).encode())
-                file.flush()
-                os.fsync(file.fileno())
-            Path(temporary).replace(self._path)
+            atomic_file.replace(self._path, json.dumps(tokens))
         except OSError as error:
             log.warning("failed to persist tokens: path=%s error=%s", self._path, error)
-            if temporary:
-                Path(temporary).unlink(missing_ok=True)
             raise TokensError(f"Failed to persist tokens - {error}") from error

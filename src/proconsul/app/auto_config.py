@@ -9,9 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import asdict, replace
 
-from proconsul.cluster import tls_files
 from proconsul.cluster.discovery.resolver import JoinResolver, split_host_port
-from proconsul.cluster.rate import remote_backoff
 from proconsul.config.auto_config import FILE, received, received_token
 from proconsul.config.load import load_config
 from proconsul.config.tls import tls_config
@@ -25,6 +23,8 @@ from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.methods import AUTO_CONFIG_INITIAL, AUTO_CONFIG_REQUEST
 from proconsul.rpc.server.enrolment import CALL_S
+from proconsul.runtime import atomic_file
+from proconsul.runtime.backoff import remote_backoff
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
@@ -46,7 +46,7 @@ async def configured(config: AgentConfig) -> AgentConfig:
         await backoff.wait()
     tree = asdict(settings)
     tree["acl"] = {**settings.acl, "tokens": {"agent": tree.pop("agent_token")}}
-    tls_files.write(Path(config.data_dir, FILE), json.dumps(tree))
+    atomic_file.write(Path(config.data_dir, FILE), json.dumps(tree))
     return replace(load_config(config.argv).config, node_id=config.node_id)
 
 

@@ -46,12 +46,8 @@ class DnsInterface:
         await self._listener.aclose()
 
 
-async def start_dns(
-    agent: Agent, config: AgentConfig, token: Callable[[], str]
-) -> DnsInterface | None:
-    """Listen on all of `addresses.dns`. Returns None if DNS is off. Raises `ConfigError`."""
-    if not config.addresses.dns:
-        return None
+async def start_dns(agent: Agent, config: AgentConfig, token: Callable[[], str]) -> DnsInterface:
+    """Listen on all of `addresses.dns`. Raises `ConfigError`."""
     settings = await dns_settings(config)
     clock = asyncio.get_running_loop().time
     server = DnsServer(agent, settings, exchange, token, random.Random(), clock, time.time)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 
 from proconsul.agent.core import AgentCore
@@ -13,8 +12,6 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.gossip import JoinSection
-
-log = logging.getLogger("proconsul.agent")
 
 
 class Joining:

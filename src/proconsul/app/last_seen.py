@@ -11,7 +11,7 @@ import logging
 import time
 from pathlib import Path
 
-from proconsul.cluster import tls_files
+from proconsul.runtime import atomic_file
 from proconsul.server.takeover import pending_digest, raft_directory
 from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
@@ -44,7 +44,7 @@ async def record_forever(data_dir: Path) -> None:
     path = raft_directory(data_dir) / _FILE
     while True:
         try:
-            await asyncio.to_thread(tls_files.write, path, str(int(time.time())))
+            await asyncio.to_thread(atomic_file.write, path, str(int(time.time())))
         except OSError as error:
             log.warning("cannot write %s: %s", path, error)
         await asyncio.sleep(RECORD_S)

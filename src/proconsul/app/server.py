@@ -63,7 +63,7 @@ from proconsul.server.takeover import Takeover, pending_digest, raft_directory
 from proconsul.server.usage_metrics import measure_usage
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.timing import Saturation
-from proconsul.util.address import host_port
+from proconsul.util.address import host_port, parse_host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
@@ -272,8 +272,7 @@ class Server:
         # elected without this very server.
         datacenter = self.config.identity.datacenter
         known = next((s for s in self.router.servers(datacenter) if s.id == server_id), None)
-        host, _, port = address.rpartition(":")
-        to = Destination(datacenter, "", known.address if known else (host.strip("[]"), int(port)))
+        to = Destination(datacenter, "", known.address if known else parse_host_port(address))
         return await self._direct.dial(to, Purpose.RAFT, deadline)
 
     # -- life ------------------------------------------------------------------------------

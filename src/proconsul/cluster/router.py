@@ -17,6 +17,7 @@ from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
 from proconsul.domain.requirements import requirements
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
@@ -228,8 +229,14 @@ class Router:
                 await servers.rebalance(ping)
                 await asyncio.sleep(0)  # pings may fail without suspending
 
-    async def rebalance_forever(self, ping: PingServer, nodes: Callable[[], int]) -> None:
+    async def rebalance_forever(
+        self, pool: ConnectionPool, ping_s: float, nodes: Callable[[], int]
+    ) -> None:
         """Shuffles at intervals that suit a cluster of `nodes()` nodes, until it is cancelled."""
+
+        def ping(server: ServerMeta) -> Awaitable[bool]:
+            return pool.ping(server.destination, asyncio.get_running_loop().time() + ping_s)
+
         while True:
             servers = len(self.servers(self._local_datacenter))
             await asyncio.sleep(rebalance_interval_s(servers, nodes(), self._rng))

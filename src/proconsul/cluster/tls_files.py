@@ -11,8 +11,6 @@ All functions block and may raise `OSError`. Each file is replaced atomically an
 from __future__ import annotations
 
 import logging
-import os
-import tempfile
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TypeVar
@@ -23,6 +21,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
+from proconsul.runtime import atomic_file
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
 
@@ -45,7 +44,7 @@ def create_first(
     root = signer or agent_ca.create_root(1, now)
     request = agent_ca.signing_request(key)
     chain = agent_ca.sign_agent(root, name, domain, request, now, AgentCaSection().cert_ttl_s)
-    write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
+    atomic_file.write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
     (data_dir / TRUST_FILE).unlink(missing_ok=True)
     install(data_dir, key, Issued(chain, root.root.certificate))
     return root
@@ -55,8 +54,8 @@ def install(data_dir: Path, key: str, issued: Issued) -> None:
     """Saves an agent's key, certificate and roots. Raises `CertificateError` if the key does not fit."""
     if load_certificate(issued.certificate).public_key() != load_key(key).public_key():
         raise CertificateError("the certificate was issued for another key")
-    write(data_dir / defaults.AGENT_CA_FILE, issued.bundle, 0o644)
-    write(data_dir / defaults.AGENT_CERT_FILE, issued.certificate + key)
+    atomic_file.write(data_dir / defaults.AGENT_CA_FILE, issued.bundle, 0o644)
+    atomic_file.write(data_dir / defaults.AGENT_CERT_FILE, issued.certificate + key)
 
 
 def read_first_ca(data_dir: Path) -> Signer | None:
@@ -75,7 +74,7 @@ def read_trust(data_dir: Path) -> Trust | None:
 
 def write_trust(data_dir: Path, trust: Trust) -> None:
     """Saves the state of the CA."""
-    write(data_dir / TRUST_FILE, msgspec.json.encode(trust).decode())
+    atomic_file.write(data_dir / TRUST_FILE, msgspec.json.encode(trust).decode())
 
 
 def _read(path: Path, kind: type[T]) -> T | None:
@@ -86,23 +85,3 @@ def _read(path: Path, kind: type[T]) -> T | None:
     except (OSError, msgspec.DecodeError) as error:
         log.error("cannot read %s: %s", path, error)
         return None
-
-
-def write(path: Path, content: str, mode: int = 0o600) -> None:
-    """Replaces a file. After a crash, it has either the old or the new content."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".")
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            file.write(content)
-            file.flush()
-            os.fchmod(descriptor, mode)
-            os.fsync(descriptor)
-        Path(temporary).replace(path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

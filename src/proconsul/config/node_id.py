@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import uuid
 from pathlib import Path
 
 from proconsul.config.errors import SettingError
+from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 
 
@@ -31,13 +31,13 @@ def resolve_node_id(config: AgentConfig) -> str:
 
 def _resolve(config: AgentConfig, path: Path) -> str:
     if config.node_id:
-        _persist(path, config.node_id)
+        atomic_file.write(path, config.node_id)
         return config.node_id
     try:
         text = path.read_text(encoding="ascii", errors="replace").strip().lower()
     except FileNotFoundError:
         fresh = str(uuid.uuid4())
-        _persist(path, fresh)
+        atomic_file.write(path, fresh)
         return fresh
     try:
         return str(uuid.UUID(text))
@@ -46,14 +46,3 @@ def _resolve(config: AgentConfig, path: Path) -> str:
             f"{path} contains no UUID", key="node_id", source=str(path),
             remedy="Delete the file for a new identity, or restore it",
         ) from None  # fmt: skip
-
-
-def _persist(path: Path, node_id: str) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".tmp")
-    with temporary.open("w", encoding="ascii") as file:
-        file.write(node_id)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.chmod(0o600)
-    temporary.replace(path)

@@ -18,7 +18,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import remote_backoff
 from proconsul.domain.base import decode, encode
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
 from proconsul.mesh.ca.leaf import LeafManager
@@ -31,7 +30,7 @@ from proconsul.net.tls_config import AutoTls, TlsContexts
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
-from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.backoff import Backoff, remote_backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng

@@ -20,6 +20,7 @@ from binascii import Error as Base64Error
 from collections.abc import Sequence
 from pathlib import Path
 
+from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.memberlist_crypto import Keyring
 
@@ -146,10 +147,6 @@ def _write(path: Path, text: str) -> None:
             file.flush()
             os.fsync(file.fileno())
         temporary.replace(path)
-        directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_directory(path.parent)
     except OSError as error:
         raise KeyringFileError(f"Failed to write keyring file: {error}") from error

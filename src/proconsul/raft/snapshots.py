@@ -24,6 +24,7 @@ from msgspec import Struct
 from typing_extensions import override
 
 from proconsul.raft.core.types import RaftError, SnapshotMeta
+from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import decode_configuration, encode_configuration
 
@@ -307,12 +308,3 @@ def make_directory(path: Path) -> None:
     path.mkdir(parents=True, exist_ok=True, mode=0o700)
     for made in missing:
         sync_directory(made.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Makes the names in a directory durable. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -1,4 +1,7 @@
-"""Exponential backoff with jitter, for every loop that retries. Only Raft's pure core has its own."""
+"""Slows loops down: exponential backoff with jitter for retries, and a rate limiter for rounds.
+
+Only Raft's pure core has a backoff of its own.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,9 @@ from dataclasses import dataclass
 
 from proconsul.util.clock import Rng
 
+RETRY_S_MIN = 0.25
+RETRY_S_MAX = 5.0
+"""Consul waits up to 120 s. We retry earlier, so that a repaired federation is noticed sooner."""
 DOUBLINGS_MAX = 32
 """Keeps the power from overflowing in a long outage."""
 
@@ -41,3 +47,25 @@ class Backoff:
     def reset(self) -> None:
         """Starts again with the shortest delay, after a success."""
         self.failures = 0
+
+
+class RateLimiter:
+    """Allows `rate` rounds per second on average and `burst` at once (golang.org/x/time/rate)."""
+
+    def __init__(self, rate: float, burst: int) -> None:
+        self._rate, self._burst = rate, float(burst)
+        self._tokens, self._at = float(burst), 0.0
+
+    async def wait(self) -> None:
+        """Returns when the next round may start."""
+        now = asyncio.get_running_loop().time()
+        self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate)
+        self._at = now
+        self._tokens -= 1
+        if self._tokens < 0:
+            await asyncio.sleep(-self._tokens / self._rate)
+
+
+def remote_backoff() -> Backoff:
+    """Returns a new backoff for calls to servers that may be unreachable for a long time."""
+    return Backoff(RETRY_S_MIN, RETRY_S_MAX)

@@ -125,3 +125,12 @@ async def run_concurrently(name: str, calls: Iterable[Coroutine[Any, Any, T]]) -
     async with TaskScope(name) as scope:
         tasks = [scope.spawn(str(index), call) for index, call in enumerate(calls)]
         return [await task for task in tasks]
+
+
+async def gather_in_order(*calls: Awaitable[Any]) -> list[Any]:
+    """Awaits all calls concurrently. If several fail, raises the error of the first in the list."""
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return results

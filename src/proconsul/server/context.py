@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+import uuid
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from proconsul.cluster.rate import Signal
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement, ServerSet
 from proconsul.domain.errors import DomainError
@@ -32,6 +32,7 @@ from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
 from proconsul.server.replication.source import Primary
@@ -257,3 +258,10 @@ class ServerContext:
         if isinstance(result, StateError):
             raise result
         return result
+
+
+def new_id(is_taken: Callable[[str], bool]) -> str:
+    """A random UUID that is not taken."""
+    while is_taken(found := str(uuid.uuid4())):
+        continue
+    return found

@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from typing import Any, TypeVar
 
-from proconsul.cluster.rate import Signal
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
     HealthCheck,
@@ -22,6 +21,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.kv.txn import TxnRequest, writes
 from proconsul.domain.log.messages import MessageType
+from proconsul.runtime.wakeup import Signal
 from proconsul.state.keys import uuid_key
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower

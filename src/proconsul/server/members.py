@@ -24,6 +24,7 @@ from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import Spellings
 
 log = logging.getLogger("proconsul.server")
 
@@ -45,7 +46,7 @@ class MemberReconciler:
         self._raft_members = RaftMembers(context.config, raft, lan)
         self._replacements = Replacements(context, raft, lan)
         self._changed: Channel[tuple[Member, bool]] = Channel(QUEUE_MEMBERS, Overflow.DROP_OLDEST)
-        self._spellings = reconcile.Spellings()
+        self._spellings = Spellings()
 
     def changed(self, member: Member, *, reaped: bool) -> None:
         """Queues a member that joined, failed, left, or was reaped."""

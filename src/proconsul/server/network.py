@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
@@ -15,7 +14,6 @@ from proconsul.server.gossip import ServerGossip
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
-    from proconsul.cluster.server_meta import ServerMeta
     from proconsul.runtime.loops import EventLoop
     from proconsul.runtime.scope import TaskScope
     from proconsul.server.context import ServerContext
@@ -87,8 +85,4 @@ class ServerNetwork:
         await self.connections.aclose()
 
     async def _rebalance(self) -> None:
-        async def ping(server: ServerMeta) -> bool:
-            deadline = asyncio.get_running_loop().time() + PING_S
-            return await self.connections.ping(server.destination, deadline)
-
-        await self.router.rebalance_forever(ping, self.gossip.lan.member_count)
+        await self.router.rebalance_forever(self.connections, PING_S, self.gossip.lan.member_count)

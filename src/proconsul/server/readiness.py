@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from proconsul.cluster.rate import Signal
 from proconsul.domain.errors import NotReadyForConsistentReadsError
 from proconsul.raft.core.types import NotLeader
 from proconsul.raft.node import RaftNode
+from proconsul.runtime.wakeup import Signal
 
 VERIFY_S = 10.0
 

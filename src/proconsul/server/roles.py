@@ -6,9 +6,9 @@ import logging
 from collections.abc import Callable
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.rpc.blocking import next_change
+from proconsul.runtime.wakeup import Signal
 from proconsul.state.store import Store
 
 log = logging.getLogger("proconsul.federation")

@@ -17,7 +17,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from proconsul.cluster import tls_files
 from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.base import decode, encode
@@ -25,6 +24,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.methods.operator import RaftStats
+from proconsul.runtime import atomic_file
 from proconsul.server.config import ServerConfig
 from proconsul.server.network import ServerNetwork
 from proconsul.util.address import host_port
@@ -89,7 +89,7 @@ class Takeover:
         raft.refuses_connections = False
         while min(raft.applied_index, raft.durable_index) < index or declines_vote():  # noqa: ASYNC110 - it happens once
             await asyncio.sleep(POLL_S)
-        await asyncio.to_thread(tls_files.write, self._data_dir / BESIDE_CONSUL / _MARKER, digest)
+        await asyncio.to_thread(atomic_file.write, self._data_dir / BESIDE_CONSUL / _MARKER, digest)
         raft.abstains = False
         log.info("took over from Consul: index=%d", index)
 

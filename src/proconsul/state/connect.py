@@ -113,15 +113,7 @@ def set_roots(tx: Transaction, expected: int, roots: list[CARoot]) -> bool:
     for key in old:
         tx.remove(tx.t.ca_roots, key)
     for root in roots:
-        existing = old.get(root.id)
-        insert_root(
-            tx,
-            replace(
-                root,
-                create_index=existing.create_index if existing else tx.index,
-                modify_index=tx.index,
-            ),
-        )
+        insert_root(tx, tx.stamp(root, old.get(root.id)))
     tx.bump(CA_ROOTS)
     return True
 
@@ -141,12 +133,7 @@ def insert_root(tx: Transaction, row: CARoot) -> None:
 def set_provider_state(tx: Transaction, state: CAConsulProviderState) -> None:
     require_key(state.id, "built-in CA state")
     existing = tx.t.ca_provider_states.get(state.id) or tx.t.portable_records.get(state.id)
-    row = replace(
-        state,
-        create_index=existing.create_index if existing else tx.index,
-        modify_index=tx.index,
-    )
-    insert_provider_state(tx, row)
+    insert_provider_state(tx, tx.stamp(state, existing))
     tx.bump(CA_PROVIDER)
 
 

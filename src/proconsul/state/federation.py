@@ -19,13 +19,8 @@ def upsert(tx: Transaction, state: FederationState) -> None:
     if not state.datacenter:
         raise StateError("missing datacenter on federation state")
     existing = tx.t.federation_states.get(go_lower(state.datacenter))
-    row = replace(
-        state,
-        create_index=existing.create_index if existing else tx.index,
-        modify_index=tx.index,
-        primary_modify_index=state.primary_modify_index or tx.index,
-    )
-    insert(tx, row)
+    row = replace(state, primary_modify_index=state.primary_modify_index or tx.index)
+    insert(tx, tx.stamp(row, existing))
     tx.bump(FEDERATION_STATES)
 
 

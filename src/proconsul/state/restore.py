@@ -178,9 +178,6 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
     if type_ in _ROWS:
         row_type, insert = _ROWS[type_]
         insert(tx, decode_large(body, row_type))
-    elif type_ is MessageType.REGISTER:
-        request = decode_large(body, RegisterRequest)
-        nodes.ensure_registration(tx, request)
     elif type_ is MessageType.COORDINATE_BATCH_UPDATE:
         rows = decode_large(body, list[NodeCoordinate])
         for row in rows:
@@ -237,6 +234,7 @@ def _federation(tx: Transaction, request: FederationStateRequest) -> None:
 
 
 _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
+    MessageType.REGISTER: (RegisterRequest, nodes.ensure_registration),
     MessageType.TOMBSTONE: (DirEntry, _tombstone),
     MessageType.SESSION: (Session, _session),
     MessageType.AUTOPILOT: (AutopilotConfig, _autopilot),

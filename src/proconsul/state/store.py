@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
-from msgspec.structs import replace
-
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.kv.txn import TxnOp
 from proconsul.domain.operator.types import AutopilotConfig, AutopilotSetConfigRequest
@@ -138,11 +136,6 @@ def set_autopilot(tx: Transaction, request: AutopilotSetConfigRequest) -> bool |
     config = request.config
     if request.cas and (existing is None or existing.modify_index != config.modify_index):
         return False
-    row = replace(
-        config,
-        create_index=existing.create_index if existing else tx.index,
-        modify_index=tx.index,
-    )
-    tx.put(tx.t.autopilot, _ONLY, row)
+    tx.put(tx.t.autopilot, _ONLY, tx.stamp(config, existing))
     tx.touch(AUTOPILOT)
     return True if request.cas else None

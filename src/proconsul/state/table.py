@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.acl.types import (
     ACLAuthMethod,
@@ -78,8 +77,7 @@ class Table(Struct, Generic[Row], frozen=True):
     def put(self, tx: Transaction, row: Row, unknown: Unknown | None = None) -> None:
         """Insert or replace a row, with the indexes that Consul would give it."""
         existing = self.rows(tx.t).get(self.key(row))
-        created = tx.index if existing is None else existing.create_index
-        self.insert(tx, replace(row, create_index=created, modify_index=tx.index), unknown)
+        self.insert(tx, tx.stamp(row, existing), unknown)
         tx.bump(self.index)
         tx.touch(self.index)
 

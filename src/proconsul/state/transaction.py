@@ -6,9 +6,10 @@ Every change goes through `Transaction`, which keeps an undo log and collects th
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from msgspec import UnsetType
+from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import HealthCheck
 from proconsul.state.sorted_rows import SortedRows
@@ -119,6 +120,11 @@ class Transaction:
         return tree
 
     # -- indexes and watches
+
+    def stamp(self, row: V, existing: Any) -> V:
+        """Returns a row with this command's indexes. It inherits the create index of `existing`, if any."""
+        created = self.index if existing is None else existing.create_index
+        return cast("V", replace(cast("Any", row), create_index=created, modify_index=self.index))
 
     def bump(self, name: str, index: int | None = None) -> None:
         """Sets a table's index to that of the command, or to `index`."""

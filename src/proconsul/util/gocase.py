@@ -43,3 +43,30 @@ def _lower_table() -> str:
 def equal_fold(first: str, second: str) -> bool:
     """Compares like Go's `strings.EqualFold`. Here `İ` is not `i`, and all sigmas are equal."""
     return len(first) == len(second) and go_lower(first.casefold()) == go_lower(second.casefold())
+
+
+class Spellings:
+    """Finds IDs or names that differ only in case, without a scan.
+
+    The catalog treats them as one, but agents and gossip do not. Only those with capitals need memory.
+    """
+
+    def __init__(self) -> None:
+        self._by_lower_case: dict[str, set[str]] = {}
+
+    def add(self, row_id: str) -> None:
+        """Notes that an ID is in use."""
+        if (lower := go_lower(row_id)) != row_id:
+            self._by_lower_case.setdefault(lower, set()).add(row_id)
+
+    def discard(self, row_id: str) -> None:
+        """Forgets an ID, if it was added."""
+        if spellings := self._by_lower_case.get(lower := go_lower(row_id)):
+            spellings.discard(row_id)
+            if not spellings:
+                del self._by_lower_case[lower]
+
+    def of(self, row_id: str) -> list[str]:
+        """Returns the ID in lower case, and its other spellings that are in use."""
+        lower = go_lower(row_id)
+        return [lower, *self._by_lower_case.get(lower, ())]

@@ -96,7 +96,7 @@ LIMITS = [
     ("Connecting through", "5 s for", "federation.transport.dialer:ATTEMPT_S_MAX", 5),
     ("Connecting through", "10 s", "federation.transport.packet_peer:DIAL_S", 10),
     ("A gateway that failed", "60 s", "federation.transport.locator:FAILURE_MEMORY_S", 60),
-    ("Joining again", "5 s", "cluster.rate:RETRY_S_MAX", 5),
+    ("Joining again", "5 s", "runtime.backoff:RETRY_S_MAX", 5),
     ("A gossip packet", "64 KiB", "wire.memberlist_packet:PACKET_BYTES_MAX", 64 * 1024),
     ("Connections to a gRPC", "10 s", "rpc.grpc.ports:HANDSHAKE_S", 10),
     ("Connections to a gRPC", "60 s", "mesh.xds.server:IDLE_S", 60),

@@ -35,7 +35,7 @@ def login(parsed: Parsed) -> None:
 
     $ proconsul login -method ci -bearer-token-file job.jwt -token-sink-file job.token
     """
-    from proconsul.cluster.tls_files import write
+    from proconsul.runtime.atomic_file import write
 
     _refuse_arguments(parsed)
     if parsed["aws-auto-bearer-token"] or parsed["type"] not in ("", "jwt", "kubernetes"):

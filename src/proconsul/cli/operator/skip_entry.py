@@ -16,8 +16,9 @@ from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.raft.core.types import RaftError, RaftOutput
-from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
+from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
+from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import WireError
 from proconsul.util.redact import HIDDEN
 from proconsul.wire.msgpack import unpack_large

@@ -20,6 +20,7 @@ from proconsul.domain.enrolment.machines import Applicant, token_kinds
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.pki import agent_ca
+from proconsul.runtime import atomic_file
 
 PENDING_KEY_FILE = "join-key.pem"
 """Exists in the configuration directory while a join is unfinished. The same key costs no second use."""
@@ -65,7 +66,7 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
     """Enrols the machine. Raises `ProconsulError`; the key then stays only if a server may know it."""
     pending = plan.config / PENDING_KEY_FILE
     if is_new := not pending.exists():
-        tls_files.write(pending, agent_ca.new_key())
+        atomic_file.write(pending, agent_ca.new_key())
     key = pending.read_text(encoding="utf-8")
     address = (plan.machine.address, gossip_port)
     applicant = Applicant(plan.machine.name, plan.roles, address, agent_ca.signing_request(key))

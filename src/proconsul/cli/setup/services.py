@@ -11,9 +11,9 @@ from proconsul.cli.command import out
 from proconsul.cli.errors import CommandError
 from proconsul.cli.setup import host, texts
 from proconsul.cli.setup.plan import GATEWAY_PORT, Plan
-from proconsul.cluster import tls_files
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
+from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import ListenAddress
 from proconsul.util.address import host_port
@@ -61,11 +61,11 @@ def write_units(plan: Plan, config: AgentConfig) -> None:
         if packaged.exists() and packaged.read_bytes() == unit.encode():
             own.unlink(missing_ok=True)  # It would hide the changes of later packages.
         else:
-            tls_files.write(own, unit, 0o644)
+            atomic_file.write(own, unit, 0o644)
         if not is_agent:
             # The name sorts before override.conf, so that `systemctl edit` wins.
             drop_in = own.with_suffix(".service.d") / "10-setup.conf"
-            tls_files.write(drop_in, texts.gateway_drop_in(command), 0o644)
+            atomic_file.write(drop_in, texts.gateway_drop_in(command), 0o644)
 
 
 def print_commands(plan: Plan, config: AgentConfig) -> None:

@@ -27,6 +27,7 @@ from proconsul.config.load import load_config
 from proconsul.domain.enrolment.invitations import ID_CHARS, hash_secret
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.pki.pins import pinned_roots
+from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 
@@ -203,25 +204,25 @@ def _write_data(plan: Plan, obtained: Credentials) -> None:
     obtained.write_certificate(plan.data)
     # `encrypt` holds one key, but there are several during a rotation.
     for pool in ("local", "remote") if plan.machine.is_server else ("local",):
-        tls_files.write(plan.data / "serf" / f"{pool}.keyring", json.dumps(obtained.gossip_keys))
+        atomic_file.write(plan.data / "serf" / f"{pool}.keyring", json.dumps(obtained.gossip_keys))
     if obtained.is_first_server:
-        tls_files.write(plan.data / defaults.BOOTSTRAP_ONCE_FILE, "")
+        atomic_file.write(plan.data / defaults.BOOTSTRAP_ONCE_FILE, "")
 
 
 def _write_config(plan: Plan, obtained: Credentials) -> None:
     def write_for_service(name: str, text: str) -> None:
-        tls_files.write(plan.config / name, text, 0o600 if plan.directory else 0o640)
+        atomic_file.write(plan.config / name, text, 0o600 if plan.directory else 0o640)
 
     (plan.config / "tokens").mkdir(exist_ok=True)
     (plan.config / "tokens").chmod(plan.config.stat().st_mode)
     if plan.invitation is None:
         management = obtained.management_token or new_token()
-        tls_files.write(plan.config / MANAGEMENT_TOKEN_FILE, management + "\n")
+        atomic_file.write(plan.config / MANAGEMENT_TOKEN_FILE, management + "\n")
         write_for_service(FIRST_START_FILE, texts.first_start_config(management, obtained.tokens))
     else:
         (plan.config / FIRST_START_FILE).unlink(missing_ok=True)
     tokens = {**obtained.tokens, "agent_recovery": new_token()}
-    tls_files.write(plan.config / RECOVERY_TOKEN_FILE, tokens["agent_recovery"] + "\n")
+    atomic_file.write(plan.config / RECOVERY_TOKEN_FILE, tokens["agent_recovery"] + "\n")
     if GATEWAY in tokens:
         write_for_service(texts.GATEWAY_TOKEN_FILE, tokens.pop(GATEWAY) + "\n")
         if plan.directory is None:

@@ -10,7 +10,7 @@ import pwd
 from proconsul.cli.command import err, out
 from proconsul.cli.setup import host, texts
 from proconsul.cli.setup.texts import GATEWAY_UNIT, GATEWAY_USER, USER
-from proconsul.cluster import tls_files
+from proconsul.runtime import atomic_file
 
 
 def upgrade() -> None:
@@ -41,7 +41,7 @@ def _isolate_gateway() -> None:
         host.share_gateway_token()
         # A drop-in also covers a unit that no package replaces, and outlasts a downgrade.
         drop_in = host.UNIT_DIRECTORY / f"{GATEWAY_UNIT}.service.d" / "10-isolation.conf"
-        tls_files.write(drop_in, f"[Service]\n{texts.GATEWAY_ISOLATION}", 0o644)
+        atomic_file.write(drop_in, f"[Service]\n{texts.GATEWAY_ISOLATION}", 0o644)
         if not host.runs_systemd():
             err(f"==> {texts.GATEWAY_BY_HAND}, and without -token-file")
     if host.runs_systemd():

@@ -52,7 +52,7 @@ def save(parsed: Parsed) -> None:
     $ proconsul snapshot save -stale backup.snap
     """
     from proconsul.raft.snapshot_archive import ArchiveError, read_archive
-    from proconsul.raft.snapshots import sync_directory
+    from proconsul.runtime.atomic_file import sync_directory
 
     path = file_argument(parsed)
     client = connect(parsed)

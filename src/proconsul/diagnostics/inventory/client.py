@@ -14,7 +14,7 @@ from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller, with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import run_concurrently
 from proconsul.util.errors import ProconsulError
 
 T = TypeVar("T")
@@ -128,12 +128,10 @@ class InventoryClient:
                 self._note_failure(datacenter, "The servers did not answer", error)
                 return None
 
-        async with TaskScope("all datacenters") as scope:
-            names = [name for name in await self.datacenters() if name != skipped]
-            tasks = {name: scope.spawn(name, attempt(name)) for name in names}
-            found = {name: await task for name, task in tasks.items()}
+        names = [name for name in await self.datacenters() if name != skipped]
+        found = await run_concurrently("all datacenters", map(attempt, names))
         self.gaps.sort(key=lambda gap: gap.datacenter)
-        return found
+        return dict(zip(names, found, strict=True))
 
     def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
         cause = cause_of(error)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from proconsul.diagnostics.inventory.client import Gap
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Situation
 from proconsul.domain.base import GoStruct
@@ -67,15 +67,10 @@ def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence
         for name in names or last_known.get(far, ()):
             inventory.check_budget()
             if go_lower(name) not in infrastructure:
-                remaining = [dc.name for dc in others if _has_healthy(now, dc, name)]
+                remaining = [dc.name for dc in others if now.count_healthy(dc, name)]
                 services.append(CutService(name, far, remaining))
     services.sort(key=lambda row: (bool(row.remains_in), row.name, row.datacenter))
     return Impact(services, sorted(calls), inventory.gaps + routes.gaps)
-
-
-def _has_healthy(now: Situation, datacenter: DatacenterFacts, service: str) -> bool:
-    rows = datacenter.instances(service, connect=False)
-    return any(now.is_healthy(datacenter.name, row) for row in rows)
 
 
 def _cut_calls(now: Situation, route: CallRoute, links: Links) -> Iterator[CutCall]:

@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.client import (
     FAILURES,
     PING_S,
@@ -29,6 +28,7 @@ from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.wakeup import Signal
 from proconsul.runtime.workers import compute
 
 FIRST_RESPONSE_TIMEOUT_S = 0.5

@@ -56,6 +56,11 @@ class Situation:
     def __init__(self, inventory: Inventory, loss: Loss) -> None:
         self._inventory, self.loss = inventory, loss
 
+    def count_healthy(self, datacenter: DatacenterFacts, service: str) -> int:
+        """Returns the number of a service's own healthy instances, without its proxies."""
+        rows = datacenter.instances(service, connect=False)
+        return sum(self.is_healthy(datacenter.name, row) for row in rows)
+
     def is_healthy(self, datacenter: str, row: catalog.CheckServiceNode) -> bool:
         """Returns True if the instance remains and gets calls."""
         return not self.loss.takes(datacenter, row) and health_of(row)[0]

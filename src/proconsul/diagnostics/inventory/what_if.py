@@ -200,11 +200,13 @@ class _Comparison:
     ) -> list[ChangedService]:
         """Returns one row if the service loses instances. `failovers` are those of the routes to it."""
         name = rows[0].service.service
-        before = _count(self.now, home, name)
-        after = _count(self.then, home, name)
+        before = self.now.count_healthy(home, name)
+        after = self.then.count_healthy(home, name)
         if before == after:
             return []
-        remains_in = [other.name for other in self._remaining if _count(self.then, other, name)]
+        remains_in = [
+            other.name for other in self._remaining if self.then.count_healthy(other, name)
+        ]
         if after:
             return [ChangedService(name, home.name, REDUCED, before, after, [], remains_in)]
         places = [*dict.fromkeys(failovers + self._configured_failovers(home, name))]
@@ -219,7 +221,7 @@ class _Comparison:
             if home.name not in self._loss.datacenters:
                 return []  # the route of its DNS name has been followed
             others = dns_failover(name, ChainEntries.of(home.entry), home.ranking)
-            counts = {other.name: _count(self.then, other, name) for other in self._remaining}
+            counts = {other.name: self.then.count_healthy(other, name) for other in self._remaining}
             healthy = [other.datacenter for other in others if counts.get(other.datacenter)]
             return [Place(name, "", nearest, counts[nearest]) for nearest in healthy[:1]]
         route = self.routes.follow(home, Wanted(name, home.name, gateway_mode="none"), [])
@@ -229,8 +231,3 @@ class _Comparison:
             if place is not None and go_lower(branch[0].service) == go_lower(name):
                 places.append(place)
         return places
-
-
-def _count(situation: Situation, datacenter: DatacenterFacts, service: str) -> int:
-    rows = datacenter.instances(service, connect=False)
-    return sum(situation.is_healthy(datacenter.name, row) for row in rows)

@@ -8,9 +8,9 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
-from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.server.replication.replicator import Replicator
 from proconsul.server.subsystem import Subsystem
 

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Sequence
 from itertools import accumulate
 
-from proconsul.cluster.rate import remote_backoff
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import DomainError
@@ -27,6 +26,7 @@ from proconsul.domain.requirements import without_guarded_fields
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
+from proconsul.runtime.backoff import remote_backoff
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import token_hint
 from proconsul.server.routes import ServerRoutes

@@ -26,11 +26,11 @@ from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
+from proconsul.runtime.scope import gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.server.replication.replicator import Replicator, remedy_for
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import STATUS_S

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from proconsul.cluster.rate import Signal
 from proconsul.cluster.retry_join import Resolver
 from proconsul.domain.federation.server_names import is_server_name
 from proconsul.federation.transport.dialer import FederationDialer
@@ -23,6 +22,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.wakeup import Signal
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:

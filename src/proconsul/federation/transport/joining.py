@@ -6,12 +6,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from proconsul.cluster.rate import RETRY_S_MAX, RETRY_S_MIN, Signal
 from proconsul.cluster.retry_join import JoinFunction, Resolver
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.federation.transport.names import wan_join_address
-from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.backoff import RETRY_S_MAX, RETRY_S_MIN, Backoff
 from proconsul.runtime.time_limit import wait_for_event
+from proconsul.runtime.wakeup import Signal
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")

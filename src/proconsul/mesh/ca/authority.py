@@ -12,7 +12,6 @@ import uuid
 
 from msgspec.structs import replace
 
-from proconsul.cluster.rate import Signal
 from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import config as ca_config
@@ -32,6 +31,7 @@ from proconsul.mesh.ca.provider import (
 from proconsul.mesh.ca.rotation import reconfigure
 from proconsul.mesh.ca.vault_keys import VaultKeys
 from proconsul.mesh.ca.vault_provider import VaultProvider
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 

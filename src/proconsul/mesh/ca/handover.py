@@ -18,8 +18,8 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import cross_signed
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
-from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")

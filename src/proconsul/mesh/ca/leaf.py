@@ -19,7 +19,6 @@ from operator import attrgetter
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from proconsul.cluster.rate import Signal
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert
@@ -33,6 +32,7 @@ from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.wakeup import Signal
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Self
@@ -31,7 +30,6 @@ if TYPE_CHECKING:
     from proconsul.pki.ca import Authority, Subject
     from proconsul.server.context import ServerContext
 
-log = logging.getLogger("proconsul.connect.ca")
 
 PROVIDER = "consul"
 NO_PROVIDER = "internal error: CA provider is nil"

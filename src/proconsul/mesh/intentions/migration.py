@@ -24,7 +24,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.replication.fingerprint import gather_in_order
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.errors import StateError
 from proconsul.state.intention_migration import migrated_entries

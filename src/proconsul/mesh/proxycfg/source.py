@@ -163,7 +163,7 @@ class ProxySource:
     ) -> None:
         """`default_token` reads for proxies that were registered without a token. `authorizer` says what
         the token that an Envoy shows may do."""
-        self._environment, self._queries, self._registry = environment, queries, registry
+        self._environment, self._registry = environment, registry
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
         self._standby = Standby(queries, registry, self._registered_token, self._refresh)

@@ -24,7 +24,6 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import AccessDeniedError, DomainError
 from proconsul.domain.options import QueryMeta, QueryOptions
@@ -34,7 +33,7 @@ from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import QueryT, ResponseT
-from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.backoff import Backoff, RateLimiter
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope

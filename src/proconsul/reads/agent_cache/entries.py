@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 from msgspec import Struct, field
 
-from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.reads.agent_cache.types import CacheType
+from proconsul.runtime.backoff import RateLimiter
 
 ENTRIES_MAX = 10_000
 """Each entry may have an open query at a server."""

@@ -12,7 +12,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import BATCH_DELETES_MAX
-from proconsul.server.acl.system import TOKEN_LIFE_S_MAX, TOKEN_LIFE_S_MIN, AclSystem
+from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS
 from proconsul.util.goduration import format_duration_ns
@@ -78,10 +78,7 @@ class AuthMethods:
 
     def _check_token_settings(self, method: t.ACLAuthMethod) -> None:
         ttl_ns = method.max_token_ttl_ns
-        shortest, longest = (
-            int(TOKEN_LIFE_S_MIN * 1e9),
-            int(TOKEN_LIFE_S_MAX * 1e9),
-        )
+        shortest, longest = TOKEN_LIFE_NS_MIN, TOKEN_LIFE_NS_MAX
         if ttl_ns and not shortest <= ttl_ns <= longest:
             word, limit = ("less", shortest) if ttl_ns < shortest else ("more", longest)
             raise RequestError(

@@ -16,9 +16,9 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.checks import new_id
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
+from proconsul.server.context import new_id
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
 from proconsul.util.gocase import go_lower

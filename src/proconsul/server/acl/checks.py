@@ -6,8 +6,7 @@ Consul's message (agent/consul/acl_endpoint.go).
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TypeVar
 
 from msgspec import UNSET, UnsetType
@@ -27,6 +26,7 @@ from proconsul.domain.acl.types import (
     TemplatedPolicies,
 )
 from proconsul.domain.catalog.validate import is_uuid
+from proconsul.server.context import new_id
 from proconsul.server.reads import RequestError
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
@@ -40,13 +40,6 @@ _NAMES = {"policy": POLICY_NAME, "role": ROLE_NAME}
 
 
 # --- ids and names
-
-
-def new_id(is_taken: Callable[[str], bool]) -> str:
-    """A random UUID that is not taken."""
-    while is_taken(found := str(uuid.uuid4())):
-        continue
-    return found
 
 
 def token_id(rows: AclQueries, given: str, field: str) -> str:

@@ -24,8 +24,8 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import compute
-from proconsul.server.acl.checks import new_id
 from proconsul.server.acl.system import AclSystem
+from proconsul.server.context import new_id
 from proconsul.server.reads import RequestError, read, with_meta
 from proconsul.util.defaults import ANONYMOUS_SECRET
 

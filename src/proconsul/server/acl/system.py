@@ -38,8 +38,8 @@ M = TypeVar("M", bound=QueryMeta)
 
 log = logging.getLogger("proconsul.acl")
 
-TOKEN_LIFE_S_MIN = 60.0
-TOKEN_LIFE_S_MAX = 2**63 / 1e9  # the longest duration of Go, about 292 years
+TOKEN_LIFE_NS_MIN = 60 * 10**9
+TOKEN_LIFE_NS_MAX = 2**63  # the longest duration of Go, about 292 years
 
 
 class AclSystem:

@@ -29,7 +29,7 @@ from proconsul.server.acl.checks import (
     token_id,
 )
 from proconsul.server.acl.read_only import store_if_linked
-from proconsul.server.acl.system import TOKEN_LIFE_S_MAX, TOKEN_LIFE_S_MIN, AclSystem
+from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS
@@ -242,8 +242,7 @@ class Tokens:
 
     def _check_life(self, now_ns: int, expires_ns: int) -> None:
         life = expires_ns - now_ns
-        shortest = int(TOKEN_LIFE_S_MIN * 1e9)
-        longest = int(TOKEN_LIFE_S_MAX * 1e9)
+        shortest, longest = TOKEN_LIFE_NS_MIN, TOKEN_LIFE_NS_MAX
         if life < 0:
             raise RequestError("ExpirationTime cannot be before CreateTime")
         if life > longest:

@@ -45,30 +45,6 @@ def live_owner(node_id: str, members: Iterable[Member]) -> Member | None:
     return owners[0] if owners else None
 
 
-class Spellings:
-    """An index of names that differ only in case. It avoids a scan of all members for each failed one."""
-
-    def __init__(self) -> None:
-        self._names: dict[str, set[str]] = {}
-        """Maps a lower-case name to its other spellings."""
-
-    def add(self, name: str) -> None:
-        """Notes the name of a member."""
-        if (lower := go_lower(name)) != name:
-            self._names.setdefault(lower, set()).add(name)
-
-    def discard(self, name: str) -> None:
-        """Forgets the name of a member that was reaped."""
-        names = self._names.get(go_lower(name), set())
-        names.discard(name)
-        if not names:
-            self._names.pop(go_lower(name), None)
-
-    def of(self, name: str) -> list[str]:
-        """Returns the name in lower case, and all its other spellings that were added."""
-        return [go_lower(name), *self._names.get(go_lower(name), ())]
-
-
 def is_renamed(name: str, members: Iterable[Member]) -> bool:
     """Returns True if the catalog's row for a member that is gone belongs to one that is alive.
 

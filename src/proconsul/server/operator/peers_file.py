@@ -14,8 +14,9 @@ from typing import Any
 from proconsul.raft.core.membership import check
 from proconsul.raft.core.types import RaftError
 from proconsul.raft.recovery import last_members, recover
-from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
+from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import RaftStore
+from proconsul.runtime.atomic_file import sync_directory
 from proconsul.server.fsm import RaftFsm
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage

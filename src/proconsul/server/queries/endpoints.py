@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import uuid
 from collections.abc import Callable
 from contextlib import nullcontext
 
@@ -21,7 +20,7 @@ from proconsul.domain.queries.template import compile_template
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
-from proconsul.server.context import ServerContext
+from proconsul.server.context import ServerContext, new_id
 from proconsul.server.queries.execution import Execution
 from proconsul.server.reads import RequestError, Scanner, read, with_meta
 from proconsul.server.subsystem import Subsystem
@@ -47,7 +46,7 @@ class PreparedQueryEndpoints:
         if request.op == q.CREATE:
             if query.id:
                 raise RequestError("ID must be empty when creating a new prepared query")
-            query = replace(query, id=self._unused_id())
+            query = replace(query, id=new_id(lambda new: self._existing(new) is not None))
         _require_write(call.authorizer, query)
         if request.op != q.CREATE:
             await self._authorize_existing(request, query.id, call.authorizer)
@@ -118,11 +117,6 @@ class PreparedQueryEndpoints:
             return self._context.store.queries.get(query_id).value
         except QueryError as error:
             raise RequestError(f"Prepared Query lookup failed: {error}") from error
-
-    def _unused_id(self) -> str:
-        while self._context.store.queries.get(found := str(uuid.uuid4())).value is not None:
-            pass
-        return found
 
     async def get(
         self, request: q.PreparedQuerySpecificRequest, call: Call

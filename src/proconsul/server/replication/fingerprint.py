@@ -6,10 +6,6 @@ a new cluster generates anew. It protects against accidents. It does not authent
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable
-from typing import Any
-
 import msgspec
 from msgspec import Struct
 
@@ -23,6 +19,7 @@ from proconsul.domain.system_metadata import Record
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.runtime.scope import gather_in_order
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.wire.gotime import decode_time
@@ -144,12 +141,3 @@ async def unless_disabled(
         return await read(method, request)
     except DisabledError:
         return None
-
-
-async def gather_in_order(*calls: Awaitable[Any]) -> list[Any]:
-    """Awaits all calls concurrently. If several fail, raises the error of the first in the list."""
-    results = await asyncio.gather(*calls, return_exceptions=True)  # noqa: TID251 - it waits for all
-    for result in results:
-        if isinstance(result, BaseException):
-            raise result
-    return results

@@ -17,7 +17,8 @@ from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.server.replication.fingerprint import gather_in_order, unless_disabled
+from proconsul.runtime.scope import gather_in_order
+from proconsul.server.replication.fingerprint import unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
 FilteredResource: TypeAlias = Literal["service", "intention"]

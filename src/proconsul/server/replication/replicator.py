@@ -17,9 +17,10 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
-from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
 from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
 from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
+from proconsul.runtime.backoff import RateLimiter, remote_backoff
+from proconsul.runtime.wakeup import Signal
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import batched

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.replication.fingerprint import (
     FINGERPRINT,
     Fingerprint,
     federation_fingerprint,
     fetch_fingerprint,
-    gather_in_order,
     stored_fingerprint,
 )
 from proconsul.server.replication.permissions import FilteredResource, require_read_all

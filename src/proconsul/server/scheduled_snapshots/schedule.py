@@ -9,12 +9,12 @@ from contextlib import suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
-from proconsul.cluster.rate import Signal
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.domain.system_metadata import Record
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import IO, Protocol
 
 from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
-from proconsul.raft.snapshots import make_directory, sync_directory
+from proconsul.raft.snapshots import make_directory
+from proconsul.runtime.atomic_file import sync_directory
 from proconsul.runtime.disk_space import RESERVE_BYTES, usable_bytes
 from proconsul.util.errors import ProconsulError
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -13,8 +12,8 @@ from proconsul.domain.kv import session as s
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Scanner, read, select_rows, with_meta
+from proconsul.server.context import ServerContext, new_id
+from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows, with_meta
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
@@ -76,13 +75,12 @@ class Sessions:
                     f"Invalid Session TTL '{ttl_ns}', must be between "
                     f"[{format_duration_ns(self._ttl_ns_min)}={format_duration_ns(TTL_NS_MAX)}]"
                 )
-        session_id = str(uuid.uuid4())
-        while self._context.store.sessions.get(session_id).value is not None:
-            session_id = str(uuid.uuid4())
+        session_id = new_id(lambda new: self._context.store.sessions.get(new).value is not None)
         return replace(session, behavior=behavior, id=session_id)
 
     async def get(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:
-        session_id = _check_id(request.session_id or request.session)
+        session_id = request.session_id or request.session
+        refuse(s.id_problem(session_id))
         return await read(
             self._context,
             request,
@@ -122,7 +120,8 @@ class Sessions:
         return await self._scanner.scan(method, request, call, query)
 
     async def renew(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:
-        session_id = _check_id(request.session_id or request.session)
+        session_id = request.session_id or request.session
+        refuse(s.id_problem(session_id))
         found = self._context.store.sessions.get(session_id)
         response = with_meta(self._context, s.IndexedSessions(), found.index)
         if found.value is None:
@@ -139,12 +138,6 @@ def _of_somebody(request: s.SessionRequest) -> s.SessionRequest:
     if not request.session.node and request.op == s.SESSION_CREATE:
         raise RequestError("Must provide Node")
     return request
-
-
-def _check_id(session_id: str) -> str:
-    if problem := s.id_problem(session_id):
-        raise RequestError(problem)
-    return session_id
 
 
 def _allowed(row: s.Session | None, acl: AclFilter) -> s.IndexedSessions:

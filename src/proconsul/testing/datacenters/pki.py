@@ -17,6 +17,7 @@ import msgspec
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.pki import agent_ca, certs
+from proconsul.runtime import atomic_file
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
@@ -61,7 +62,7 @@ class Pki:
         )
         tls_files.install(data, key, Issued(chain, root.certificate))
         if host.is_server and host.is_primary:  # any of them may be the first leader
-            tls_files.write(data / tls_files.FIRST_CA_FILE, msgspec.json.encode(root).decode())
+            atomic_file.write(data / tls_files.FIRST_CA_FILE, msgspec.json.encode(root).decode())
 
     def keys(self, host: Host) -> AgentKeys:
         if host.label in self._managed:

@@ -19,13 +19,13 @@ from msgspec.structs import replace
 from proconsul.cli.errors import CommandError
 from proconsul.cli.main import main
 from proconsul.cli.setup import credentials, host
-from proconsul.cluster import tls_files
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.client import enrol
+from proconsul.runtime import atomic_file
 from proconsul.testing.waiting import until
 from tests.support.enrolment_support import ROOT, Cluster, started_primary
 
@@ -61,7 +61,7 @@ def written() -> dict[Path, bytes]:
 
 def failing_writes(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     """In each round, one more file can be written before the disk is full."""
-    write, left = tls_files.write, 0
+    write, left = atomic_file.write, 0
 
     def write_or_fail(path: Path, *rest: Any) -> None:
         nonlocal left
@@ -69,7 +69,7 @@ def failing_writes(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
             raise OSError(errno.ENOSPC, "No space left on device", path)
         write(path, *rest)
 
-    monkeypatch.setattr(tls_files, "write", write_or_fail)
+    monkeypatch.setattr(atomic_file, "write", write_or_fail)
     for left in range(20):
         yield left
     pytest.fail("the command never succeeded")
@@ -187,7 +187,7 @@ async def test_an_interrupted_join_is_finished_with_the_same_use(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await cluster.add_gateway()
-    tls_files.write(Path("line"), (await cluster.invite("dc2", "server", uses=1)).encode() + "\n")
+    atomic_file.write(Path("line"), (await cluster.invite("dc2", "server", uses=1)).encode() + "\n")
     for _ in failing_writes(monkeypatch):
         if await asyncio.to_thread(set_up, "-join", "@line") == 0:
             break

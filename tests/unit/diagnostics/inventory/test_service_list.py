@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.service_list import (
     FIRST_RESPONSE_TIMEOUT_S,
     IDLE_S,
@@ -25,6 +24,7 @@ from proconsul.domain.federation.history import LastKnown
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.wakeup import Signal
 
 pytestmark = pytest.mark.virtual_time
 

@@ -17,9 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from proconsul.cluster import rate
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import RateLimiter, Signal, remote_backoff
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import (
     FederationState,
@@ -36,6 +34,8 @@ from proconsul.federation.states.replication import FederationStates, diff
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.runtime.backoff import RateLimiter, remote_backoff
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.replication.replicator import RateLimits, Replicator
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
@@ -123,8 +123,8 @@ class FakeServer:
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rate, "RETRY_S_MIN", 0.002)
-    monkeypatch.setattr(rate, "RETRY_S_MAX", 0.01)
+    monkeypatch.setattr("proconsul.runtime.backoff.RETRY_S_MIN", 0.002)
+    monkeypatch.setattr("proconsul.runtime.backoff.RETRY_S_MAX", 0.01)
 
 
 # -- the difference ------------------------------------------------------------------------------
@@ -329,8 +329,8 @@ async def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> Non
 async def test_a_failed_publication_is_repeated_immediately_when_the_primary_appears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(rate, "RETRY_S_MIN", 60.0)
-    monkeypatch.setattr(rate, "RETRY_S_MAX", 60.0)
+    monkeypatch.setattr("proconsul.runtime.backoff.RETRY_S_MIN", 60.0)
+    monkeypatch.setattr("proconsul.runtime.backoff.RETRY_S_MAX", 60.0)
     server = FakeServer(gateways=[gateway_node(LOCAL)], error=ProconsulError("no way"))
     async with publishing(server):
         await asyncio.sleep(0.01)

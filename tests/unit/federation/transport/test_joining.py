@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from proconsul.cluster.pools import LanServer, flood_join, missing
-from proconsul.cluster.rate import Signal
 from proconsul.cluster.retry_join import RetryJoinError, retry_join
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.transport import joining
@@ -23,6 +22,7 @@ from proconsul.federation.transport.names import (
     split_wan_name,
     wan_join_address,
 )
+from proconsul.runtime.wakeup import Signal
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from tests.support.federation_support import gateway_node

@@ -12,7 +12,6 @@ from msgspec import convert
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.rate import Signal
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import (
@@ -35,6 +34,7 @@ from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.table import EndpointTable, Method
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.reads import RequestError
 from proconsul.settings.acl import AclSettings
 from tests.support.configs import changed

@@ -10,13 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import ZERO_TIME, raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.runtime.backoff import RateLimiter
 from proconsul.server.acl import replication as acl
 from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles
 from proconsul.server.replication.replicator import (

@@ -15,6 +15,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
 from proconsul.server.tags import server_tags
 from proconsul.state.fsm import Fsm
+from proconsul.util.gocase import Spellings
 from tests.support.server_support import server_config
 
 CONFIG = server_config("s1", bootstrap_expect=3)
@@ -156,7 +157,7 @@ def test_a_member_whose_name_differs_in_case_does_not_affect_the_live_node() -> 
 
 
 def test_names_that_differ_only_in_case_are_found_until_they_are_reaped() -> None:
-    spellings = reconcile.Spellings()
+    spellings = Spellings()
     for name in ("Web-1", "WEB-1", "web-1", "Web-2"):
         spellings.add(name)
     assert sorted(spellings.of("Web-1")) == ["WEB-1", "Web-1", "web-1"]

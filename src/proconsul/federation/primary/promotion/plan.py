@@ -27,10 +27,9 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
-from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
-from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.server.replication.permissions import require_read_all
 from proconsul.server.replication.replicator import TOKEN_RULES, Replicator, remedy_for
 from proconsul.server.routes import ServerRoutes

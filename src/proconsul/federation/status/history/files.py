@@ -10,9 +10,9 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.cluster import tls_files
 from proconsul.domain.base import prepared
 from proconsul.domain.golang.json import to_json
+from proconsul.runtime import atomic_file
 
 log = logging.getLogger("proconsul.federation")
 
@@ -50,7 +50,7 @@ class HistoryFile(Generic[T]):
             return
         self.is_outdated, content = False, to_json(value).decode()
         try:
-            await asyncio.to_thread(tls_files.write, self._path, content)
+            await asyncio.to_thread(atomic_file.write, self._path, content)
         except OSError as error:
             self.is_outdated, self._failed_at = True, now
             log.warning("the history is only in memory: file=%s error=%s", self._path, error)
