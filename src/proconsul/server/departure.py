@@ -7,16 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
 
+from proconsul.raft.node import RaftNode
+from proconsul.server.config import ServerConfig
+from proconsul.server.gossip import ServerGossip
+from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Suffrage
-
-if TYPE_CHECKING:
-    from proconsul.raft.node import RaftNode
-    from proconsul.server.config import ServerConfig
-    from proconsul.server.gossip import ServerGossip
-    from proconsul.server.routes import ServerRoutes
 
 log = logging.getLogger("proconsul.server")
 

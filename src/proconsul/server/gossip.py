@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from proconsul.cluster.pools import FLOOD_S, LanServer, flood_join, make_pool, missing
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
@@ -17,14 +16,12 @@ from proconsul.cluster.versions import build_beside, explain_no_vote, may_vote
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.time_limit import wait_for_event
+from proconsul.server.context import ServerContext
 from proconsul.server.tags import server_tags
-
-if TYPE_CHECKING:
-    from proconsul.rpc.client.pool import ConnectionPool
-    from proconsul.server.context import ServerContext
-    from proconsul.wire.raft import RaftPeer
+from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
+from proconsul.cluster.router import Router
 from proconsul.gossip.pool import PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.net.stream import PushStream
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
-
-if TYPE_CHECKING:
-    from proconsul.cluster.router import Router
-    from proconsul.runtime.loops import EventLoop
-    from proconsul.runtime.scope import TaskScope
-    from proconsul.server.context import ServerContext
 
 PING_S = 5.0
 

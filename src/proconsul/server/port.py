@@ -4,29 +4,26 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
 
+from proconsul.net.stream import PushStream
+from proconsul.net.tls_config import TlsContexts
+from proconsul.raft.node import RaftNode
+from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.client import insecure
+from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.server.enrolment import serve_enrolment
 from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener, StreamSlot
 from proconsul.rpc.server.session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.runtime.workers import load
+from proconsul.server.context import ServerContext
+from proconsul.server.network import WanTunnel
+from proconsul.server.operator.snapshots import Snapshots
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
-
-if TYPE_CHECKING:
-    from proconsul.net.stream import PushStream
-    from proconsul.net.tls_config import TlsContexts
-    from proconsul.raft.node import RaftNode
-    from proconsul.reads.tags import ConditionalReads
-    from proconsul.rpc.forward import Forwarder
-    from proconsul.server.context import ServerContext
-    from proconsul.server.network import WanTunnel
-    from proconsul.server.operator.snapshots import Snapshots
-    from proconsul.server.routes import ServerRoutes
-    from proconsul.server.streaming.publisher import EventPublisher
 
 log = logging.getLogger("proconsul.server")
 

@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
 
+from proconsul.cluster.identity import Identity
+from proconsul.cluster.router import Router
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD, proconsul_release
 from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.requirements import guarded_needs, requirements
+from proconsul.raft.node import RaftNode
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
-
-if TYPE_CHECKING:
-    from proconsul.cluster.identity import Identity
-    from proconsul.cluster.router import Router
-    from proconsul.cluster.server_meta import ServerMeta
-    from proconsul.raft.node import RaftNode
-    from proconsul.state.store import Store
-    from proconsul.wire.raft import RaftPeer
+from proconsul.state.store import Store
+from proconsul.wire.raft import RaftPeer
 
 _REPLICATED = frozenset({
     MessageType.ACL_TOKEN_SET, MessageType.ACL_ROLE_SET, MessageType.ACL_POLICY_SET,

@@ -31,6 +31,7 @@ from proconsul.mesh.ca.provider import (
 from proconsul.mesh.ca.rotation import reconfigure
 from proconsul.mesh.ca.vault_keys import VaultKeys
 from proconsul.mesh.ca.vault_provider import VaultProvider
+from proconsul.pki.certificates import facts_of, utc
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
@@ -95,8 +96,6 @@ class CertificateAuthority:
         states, root = connect.signing_states(), connect.active_root().value
         if root is None or len(states) < 2:
             return next(iter(states), None)
-        from proconsul.pki.certificates import facts_of
-
         own = [state for state in states if state.id == self.provider().id]
         for state in (*own, *states):
             if facts_of(state.signing_cert).subject_key_id == root.signing_key_id:
@@ -254,8 +253,6 @@ def _without_expired(root: ca.CARoot, signing_pem: str, now_ns: int) -> ca.CARoo
     """Returns the row without expired intermediates, which every leaf's chain would carry along."""
     if not root.intermediate_certs:
         return root
-    from proconsul.pki.certificates import facts_of, utc
-
     valid = [
         pem
         for pem in root.intermediate_certs

@@ -25,12 +25,12 @@ from proconsul.mesh.ca.signing import LeafSigner
 from proconsul.mesh.ca.trust import trust_mesh_roots
 from proconsul.mesh.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
 from proconsul.net.tls_config import TlsContexts
+from proconsul.pki.certificates import CertificateError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
 from proconsul.server.subsystem import Subsystem, Work
-from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -115,11 +115,7 @@ async def _initialize(authority: CertificateAuthority) -> None:
     """Initializes the CA. A wrong key is only logged, because correcting it needs a leader."""
     try:
         await authority.initialize_primary()
-    except ProconsulError as error:
-        from proconsul.pki.certificates import CertificateError
-
-        if not isinstance(error, CaError | CertificateError):
-            raise
+    except (CaError, CertificateError) as error:
         log.error(
             "Failed to initialize Connect CA: %s. It signs nothing until `connect ca set-config` "
             "gives it a valid key",

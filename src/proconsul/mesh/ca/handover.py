@@ -16,6 +16,7 @@ from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import cross_signed
+from proconsul.pki.certificates import facts_of
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scope import gather_in_order
@@ -59,8 +60,6 @@ async def awaited_datacenters(
     authority: CertificateAuthority, root: ca.CARoot, previous: ca.CAConsulProviderState
 ) -> list[str]:
     """Returns the datacenters that have to trust `root` before it replaces the `previous` signer."""
-    from proconsul.pki.certificates import facts_of
-
     context = authority.context
     names = await _other_datacenters(context)
     responses = await gather_in_order(*(_roots_in(context, name) for name in names))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.vault_config import VAULT
 from proconsul.mesh.ca.provider import CaError, CaProvider, root_row
+from proconsul.pki.certificates import CertificateError
 from proconsul.server.replication.fingerprint import FINGERPRINT
 
 if TYPE_CHECKING:
@@ -59,8 +60,6 @@ async def _take_over(
     authority: CertificateAuthority, provider: CaProvider, active: ca.CARoot
 ) -> None:
     """Publishes a root of our own in the same trust domain. The intermediate goes on signing."""
-    from proconsul.pki.certificates import CertificateError
-
     if provider.state and not provider.state.root_in(authority.context.store.connect.roots().value):
         await provider.forget()  # a root that was pruned must not be trusted again
     if provider.config.root_cert.strip() == active.root_cert.strip():

@@ -23,11 +23,28 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
-from proconsul.runtime.workers import load
+from proconsul.pki.ca import (
+    Authority,
+    Subject,
+    authority_request,
+    create_root,
+    cross_sign,
+    sign_intermediate,
+    sign_leaf,
+)
+from proconsul.pki.certificates import (
+    check_intermediate,
+    check_key,
+    check_root,
+    facts_of,
+    key_pem_of,
+    load_key,
+    utc,
+)
+from proconsul.pki.mesh_keys import compact_id, generate
 
 if TYPE_CHECKING:
     from proconsul.mesh.ca.vault_keys import VaultKeys
-    from proconsul.pki.ca import Authority, Subject
     from proconsul.server.context import ServerContext
 
 
@@ -77,8 +94,6 @@ class CaProvider(Struct, frozen=True):
 
     def has_other_key_type(self) -> bool:
         """Returns True if the signing key is not of the type and size that the settings name."""
-        from proconsul.pki.certificates import facts_of
-
         facts = facts_of(self.signing_pem)
         return (facts.key_type, facts.key_bits) != self.config.key_type
 
@@ -110,9 +125,6 @@ class CaProvider(Struct, frozen=True):
 
     async def renewal_due_s(self) -> float:
         """Returns the seconds until half of the signing certificate's life is over."""
-        await load("proconsul.pki.ca")
-        from proconsul.pki.certificates import facts_of
-
         facts = facts_of(self.signing_pem)
         half = facts.not_before + (facts.not_after - facts.not_before) / 2
         return (half - self.now()).total_seconds()
@@ -122,8 +134,6 @@ class CaProvider(Struct, frozen=True):
         row = await root_row(self.root_pem, self.trust.cluster_id)
         if (pem := self.signing_pem) == row.root_cert:
             return row
-        from proconsul.pki.certificates import facts_of
-
         key_id = facts_of(pem).subject_key_id
         return replace(
             row, name="Vault CA Primary Cert", signing_key_id=key_id, intermediate_certs=[pem]
@@ -161,31 +171,25 @@ class CaProvider(Struct, frozen=True):
         if self.root_pem:
             return
         serial = 0 if self.config.root_cert else await self.next_serial()
-        await load("proconsul.pki.ca")
         key_pem, root_pem = await asyncio.to_thread(self._make_root, serial, self.now())
         await self.save(
             ca.CAConsulProviderState(id=self.id, private_key=key_pem, root_cert=root_pem)
         )
 
     def _make_root(self, serial: int, now: datetime) -> tuple[str, str]:
-        # X.509 costs memory and time. It is imported only when something is signed, in a thread.
-        from proconsul.pki import ca as x509
-        from proconsul.pki import certificates as certs
-        from proconsul.pki.mesh_keys import compact_id, generate
-
         config = self.config
         if config.private_key:
-            key_pem, key = config.private_key, certs.load_key(config.private_key)
-            certs.check_key(key)
+            key_pem, key = config.private_key, load_key(config.private_key)
+            check_key(key)
         else:
             key = generate(config.private_key_type, config.private_key_bits)
-            key_pem = certs.key_pem_of(key)
+            key_pem = key_pem_of(key)
         if config.root_cert:
-            certs.check_root(config.root_cert, key_pem)
+            check_root(config.root_cert, key_pem)
             return key_pem, config.root_cert
         name = authority_common_name(compact_id(), self.trust.cluster_id, primary=True)
         lifetime = timedelta(seconds=config.root_ttl_ns / 1e9)
-        return key_pem, x509.create_root(self.trust, name, key, serial, now, lifetime)
+        return key_pem, create_root(self.trust, name, key, serial, now, lifetime)
 
     async def new_intermediate(self, root_pem: str, sign: Sign) -> ca.CAConsulProviderState:
         """Creates a key and has it certified. The caller saves the state. Raises `ProconsulError`."""
@@ -196,18 +200,12 @@ class CaProvider(Struct, frozen=True):
         )
 
     def _request(self) -> tuple[str, str]:
-        from proconsul.pki.ca import authority_request
-        from proconsul.pki.certificates import key_pem_of
-        from proconsul.pki.mesh_keys import compact_id, generate
-
         key = generate(self.config.private_key_type, self.config.private_key_bits)
         name = authority_common_name(compact_id(), self.trust.cluster_id, primary=False)
         return key_pem_of(key), authority_request(self.trust, name, key)
 
     async def certified(self, request: str, root_pem: str, sign: Sign) -> str:
         """Returns the verified certificate for the request of an intermediate."""
-        from proconsul.pki.certificates import check_intermediate
-
         pem = await sign(request)
         await asyncio.to_thread(check_intermediate, pem, root_pem, request, self.trust, self.now())
         return pem
@@ -249,8 +247,6 @@ class CaProvider(Struct, frozen=True):
         self, request_pem: str, subject: Subject, state: ca.CAConsulProviderState
     ) -> str:
         """Returns a leaf certificate (PEM) that the key in `state` signs. Raises `SigningRequestError`."""
-        from proconsul.pki.ca import Authority, sign_leaf
-
         if state.in_vault:
             ttl_ns = self.config.leaf_ttl_ns
             return await self.vault_keys.sign_leaf(request_pem, subject, state, ttl_ns)
@@ -261,9 +257,6 @@ class CaProvider(Struct, frozen=True):
 
     async def sign_intermediate(self, request_pem: str) -> str:
         """Returns the intermediate of another datacenter (PEM). Raises `CaError`, `SigningRequestError`."""
-        await load("proconsul.pki.ca")
-        from proconsul.pki.ca import sign_intermediate
-
         signer = self._root()
         serial, now = await self.next_serial(), self.now()
         valid = timedelta(microseconds=self.config.intermediate_ttl_ns // 1000)
@@ -273,24 +266,18 @@ class CaProvider(Struct, frozen=True):
 
     async def cross_sign(self, new_root_pem: str) -> str:
         """Returns a new root, signed by the present one (PEM). Raises `CaError`, `CertificateError`."""
-        from proconsul.pki.ca import cross_sign
-
         signer = self._root()
         serial, now = await self.next_serial(), self.now()
         valid = 2 * timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
         return await asyncio.to_thread(cross_sign, new_root_pem, signer, serial, now, valid)
 
     def _root(self) -> Authority:
-        from proconsul.pki.ca import Authority
-
         state = self.state
         if state is None or not state.private_key or not state.root_cert or state.intermediate_cert:
             raise UninitializedCaError(NOT_INITIALIZED)
         return Authority(state.root_cert, state.private_key)
 
     def now(self) -> datetime:
-        from proconsul.pki.certificates import utc
-
         return utc(self.context.unix_ns())
 
 
@@ -307,8 +294,6 @@ def cross_signed(root: ca.CARoot) -> list[str]:
     """Returns the root's copies that earlier roots have signed, without any datacenter's intermediate."""
     if not root.intermediate_certs:
         return []
-    from proconsul.pki.certificates import facts_of
-
     key_id = facts_of(root.root_cert).subject_key_id
     return [pem for pem in root.intermediate_certs if facts_of(pem).subject_key_id == key_id]
 
@@ -317,8 +302,6 @@ async def root_row(pem: str, cluster_id: str) -> ca.CARoot:
     """Returns the row of an active root for the state. Raises `CertificateError`."""
 
     def read() -> ca.CARoot:
-        from proconsul.pki.certificates import facts_of
-
         found = facts_of(pem)
         return ca.CARoot(
             id=found.fingerprint,

@@ -23,7 +23,7 @@ from proconsul.mesh.ca.provider import (
     RekeyedProvider,
     UninitializedCaError,
 )
-from proconsul.runtime.workers import load
+from proconsul.pki.certificates import CertificateError, facts_of, load_key
 from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
 
@@ -64,7 +64,6 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     except ProconsulError as error:
         raise wrap_error("error configuring provider", error, CaError) from error
     if authority.is_primary:
-        await load("proconsul.pki.ca")
         if _needs_new_key(authority.provider(old), new) and config.provider == PROVIDER:
             await _change(authority, config, RekeyedProvider(*astuple(new)), old)
             await new.adopt_old_state(authority.active_root())
@@ -133,8 +132,6 @@ async def _change(
     new: CaProvider,
     old: ca.CAConfiguration,
 ) -> None:
-    from proconsul.pki.certificates import CertificateError
-
     connect, is_new = authority.context.store.connect, new.state is None
     uses_vault = VAULT in (old.provider, config.provider)
     if config.modify_index not in (0, old.modify_index):
@@ -187,8 +184,6 @@ async def _cross_sign(
     authority: CertificateAuthority, old: ca.CAConfiguration, root: ca.CARoot, is_forced: bool
 ) -> str:
     """Returns the new root, signed by the active one; empty if the rotation may do without."""
-    from proconsul.pki.certificates import facts_of
-
     before = authority.provider(old)
     if facts_of(authority.active_root().root_cert).not_after <= before.now():
         return ""  # an expired root cannot sign, and nobody trusts it any more
@@ -223,8 +218,6 @@ def _refuse_surplus(roots: list[ca.CARoot]) -> None:
 
 
 def _check_key(pem: str) -> None:
-    from proconsul.pki.certificates import CertificateError, load_key
-
     try:
         load_key(pem)
     except CertificateError as error:

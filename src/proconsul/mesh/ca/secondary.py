@@ -21,6 +21,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import CaError, CaProvider, UninitializedCaError, cross_signed
 from proconsul.mesh.ca.vault_client import VaultError
+from proconsul.pki.certificates import facts_of
 from proconsul.rpc import methods
 from proconsul.server.replication.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.util.errors import ProconsulError
@@ -194,8 +195,6 @@ class SecondaryCa:
         response: ca.IndexedCARoots | None,
     ) -> None:
         """Signs with this intermediate from now on."""
-        from proconsul.pki.certificates import facts_of
-
         before = provider.signing_pem.strip()
         await provider.save(signed)
         others = [pem for pem in root.intermediate_certs or () if pem.strip() != before]
@@ -254,7 +253,5 @@ def _active(response: ca.IndexedCARoots) -> ca.CARoot:
 
 def _chains_to(root: ca.CARoot, signer: ca.CAConsulProviderState) -> bool:
     """True if leaves under `root` verify for a proxy that trusts only the root of `signer`."""
-    from proconsul.pki.certificates import facts_of
-
     issuers = {facts_of(pem).authority_key_id for pem in root.intermediate_certs or ()}
     return bool(signer.root_in([root])) or facts_of(signer.root_cert).subject_key_id in issuers

@@ -6,8 +6,6 @@ domain and datacenter, and no name that belongs to a server.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
@@ -19,10 +17,10 @@ from proconsul.domain.mesh.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
+from proconsul.pki import ca as x509
+from proconsul.pki.ca import Subject
+from proconsul.pki.certificates import RequestedNames, facts_of, load_request, requested_names
 from proconsul.runtime.workers import compute
-
-if TYPE_CHECKING:
-    from proconsul.pki.certificates import RequestedNames
 
 SECOND_NS = 1_000_000_000
 
@@ -44,9 +42,6 @@ class LeafSigner:
         """Returns the identity and the names that a request asks for. Raises `CaError`."""
 
         def read() -> RequestedNames:
-            # X.509 costs memory and time. It is imported only when something is signed, in a thread.
-            from proconsul.pki.certificates import load_request, requested_names
-
             return requested_names(load_request(request_pem)[0])
 
         names = await compute(read)
@@ -93,8 +88,6 @@ class LeafSigner:
     async def sign(self, request_pem: str, identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
         _, names = await self._read(request_pem)
-        from proconsul.pki.ca import Subject
-
         authority = self._authority
         authority.active_root()  # raises before there is a CA
         provider = authority.provider()
@@ -114,9 +107,6 @@ class LeafSigner:
             leaf = await provider.sign_leaf(request_pem, subject, signer)
 
         def read() -> tuple[str, str, int, int]:
-            from proconsul.pki import ca as x509
-            from proconsul.pki.certificates import facts_of
-
             facts = facts_of(leaf)
             serial = facts.serial.to_bytes((facts.serial.bit_length() + 7) // 8, "big").hex(":")
             begins, ends = int(facts.not_before.timestamp()), int(facts.not_after.timestamp())

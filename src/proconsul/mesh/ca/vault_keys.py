@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec import Struct
@@ -23,11 +22,10 @@ from proconsul.domain.mesh.ca.vault_config import (
     parse_vault,
 )
 from proconsul.mesh.ca.vault_client import VaultClient, VaultError
+from proconsul.pki.ca import Subject, check_leaf
+from proconsul.pki.certificates import facts_of
 from proconsul.runtime.workers import compute
-
-if TYPE_CHECKING:
-    from proconsul.pki.ca import Subject
-    from proconsul.server.context import ServerContext
+from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -91,8 +89,6 @@ class VaultKeys:
 
     def ttl(self, wanted_ns: int, issuer_pem: str) -> str:
         """Returns a lifetime that ends before the issuer's, as Vault demands. Raises `VaultError`."""
-        from proconsul.pki.certificates import facts_of
-
         ends = facts_of(issuer_pem).not_after
         left_s = ends.timestamp() - self._context.unix_ns() / 1e9 - 60
         if left_s < 1:
@@ -103,8 +99,6 @@ class VaultKeys:
         self, request_pem: str, subject: Subject, state: ca.CAConsulProviderState, ttl_ns: int
     ) -> str:
         """Returns a leaf (PEM) with exactly the names of `subject`. Raises `ProconsulError`."""
-        from proconsul.pki.ca import check_leaf
-
         key = VaultKey.decode(state.private_key)
         body = {
             "csr": request_pem,

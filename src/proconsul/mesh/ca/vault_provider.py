@@ -25,7 +25,9 @@ from proconsul.mesh.ca.provider import (
 )
 from proconsul.mesh.ca.vault_client import VaultData, VaultError
 from proconsul.mesh.ca.vault_keys import ROLE, ROLE_SETTINGS, VaultKey
-from proconsul.runtime.workers import load
+from proconsul.pki.ca import load_authority_request
+from proconsul.pki.certificates import check_root_chain, facts_of
+from proconsul.pki.mesh_keys import compact_id
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -62,9 +64,6 @@ class VaultProvider(CaProvider, frozen=True):
 
     async def read_root(self) -> str:
         """Returns the root mount's certificate, followed by its issuers; empty if it has none."""
-        await load("proconsul.pki.ca")
-        from proconsul.pki.certificates import check_root_chain, facts_of
-
         if not self.vault.root.path:
             raise CaError("a primary needs RootPKIPath: add it with `connect ca set-config`")
         try:
@@ -82,7 +81,6 @@ class VaultProvider(CaProvider, frozen=True):
 
     async def generate_root(self) -> str:
         """Creates a root in Vault, and returns it."""
-        await load("proconsul.pki.ca")
         ttl = f"{self.config.root_ttl_ns // 10**9}s"
         body = {**self._names(is_root=True), **self._key_type(), "ttl": ttl}
         await self._write_mounted(self.vault.root, ttl, "root/generate/internal", body)
@@ -96,9 +94,6 @@ class VaultProvider(CaProvider, frozen=True):
 
     @override
     async def sign_intermediate(self, request_pem: str) -> str:
-        await load("proconsul.pki.ca")
-        from proconsul.pki.ca import load_authority_request
-
         if not self.root or not self.vault.root.path:
             raise UninitializedCaError(NOT_INITIALIZED)
         await asyncio.to_thread(load_authority_request, request_pem, self.trust)
@@ -111,8 +106,6 @@ class VaultProvider(CaProvider, frozen=True):
         return await self._signed_by_root("root/sign-self-issued", {"certificate": new_root_pem})
 
     async def _signed_by_root(self, path: str, body: object) -> str:
-        from proconsul.pki.certificates import facts_of
-
         if await self.read_root() != self.root:
             raise self.other_root()
         pem = (await self._call(self.vault.root, path, body)).certificate
@@ -130,7 +123,6 @@ class VaultProvider(CaProvider, frozen=True):
 
     @override
     async def new_intermediate(self, root_pem: str, sign: Sign) -> ca.CAConsulProviderState:
-        await load("proconsul.pki.ca")
         mount = self.vault.intermediate
         await self._prepare_intermediate_mount()
         body = {**self._names(), **self._key_type()}
@@ -177,8 +169,6 @@ class VaultProvider(CaProvider, frozen=True):
         return await self.vault_keys.client(self.vault.access).call(mount, path, body)
 
     def _names(self, *, is_root: bool = False) -> dict[str, object]:
-        from proconsul.pki.mesh_keys import compact_id
-
         name = authority_common_name(compact_id(), self.trust.cluster_id, primary=is_root)
         return {
             "common_name": name,

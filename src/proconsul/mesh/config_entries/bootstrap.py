@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,10 +17,8 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.requirements import requirements
 from proconsul.mesh.config_entries.admission import check_permissive
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.server.central_config")
 

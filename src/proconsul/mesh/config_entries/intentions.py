@@ -6,7 +6,7 @@ The leader makes these checks, since the state machine does so only under the ru
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -25,6 +25,7 @@ from proconsul.domain.mesh.intentions.entries import source_of
 from proconsul.domain.mesh.intentions.types import ALLOW, Intention, completed
 from proconsul.mesh.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.state.errors import StateError
 from proconsul.state.store import Store
@@ -32,9 +33,6 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
 _INLINE_BYTES_MAX = 8192
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
 
 
 async def validate_entry(entry: c.ConfigEntry) -> None:

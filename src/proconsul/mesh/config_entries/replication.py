@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
@@ -25,6 +24,7 @@ from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.config_entries.transition import EntryOperation, content, key_of, plan
 from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (
     CANNOT_APPLY,
     CANNOT_STORE,
@@ -35,9 +35,6 @@ from proconsul.server.replication.replicator import (
 )
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
 
 
 def replicator(context: ServerContext) -> Replicator:

@@ -11,7 +11,6 @@ import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain, islice
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -25,13 +24,11 @@ from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import gather_in_order
+from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.errors import StateError
 from proconsul.state.intention_migration import migrated_entries
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.server.connect")
 

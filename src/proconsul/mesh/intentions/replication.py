@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import NamedTuple, cast
 
 from msgspec import UNSET, Raw
 
@@ -37,6 +37,7 @@ from proconsul.mesh.intentions.migration import migrate
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import batches
+from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (
     CANNOT_APPLY,
     CANNOT_STORE,
@@ -51,9 +52,6 @@ from proconsul.state.intentions import Stored
 from proconsul.state.txn import TxnOutcome
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import batched
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
 
 _Refused = list[tuple[c.ConfigEntry, StateError]]
 

@@ -9,21 +9,19 @@ from __future__ import annotations
 import hmac
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.system_metadata import SERVER_TOKEN
+from proconsul.server.context import ServerContext
 from proconsul.settings.acl import AclSettings
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
 from proconsul.util.defaults import ANONYMOUS_SECRET
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
 
 
 class StoreSource:

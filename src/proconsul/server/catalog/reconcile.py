@@ -6,7 +6,6 @@ This follows `handleAliveMember` and its siblings in agent/consul/leader.go. `me
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from msgspec import UNSET
 
@@ -28,10 +27,8 @@ from proconsul.domain.catalog.types import (
     Weights,
 )
 from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
-
-if TYPE_CHECKING:
-    from proconsul.state.store import Store
 
 
 def live_owner(node_id: str, members: Iterable[Member]) -> Member | None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -21,20 +20,18 @@ from proconsul.domain.operator import autopilot as ap
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
+from proconsul.raft.node import RaftNode
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.methods.operator import RaftStats
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
+from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
+from proconsul.server.operator.status import RaftViews
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.wire.raft import RaftPeer, Suffrage
-
-if TYPE_CHECKING:
-    from proconsul.raft.node import RaftNode
-    from proconsul.rpc.client.pool import ConnectionPool
-    from proconsul.server.context import ServerContext
-    from proconsul.server.gossip import ServerGossip
-    from proconsul.server.operator.status import RaftViews
 
 log = logging.getLogger("proconsul.server.autopilot")
 
