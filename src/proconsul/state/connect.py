@@ -44,9 +44,8 @@ def apply(tx: Transaction, request: CARequest) -> bool | int | None:
             return True
         case domain.CA_SET_ROOTS_AND_CONFIG:
             has_roots = set_roots(tx, request.index, request.roots or [])
-            if (
-                tx.t.rules.indexes_all_ca_changes
-            ):  # Consul 1.16 goes on even if the roots were stale
+            if tx.t.rules.indexes_all_ca_changes:
+                # Consul 1.16 goes on even if the roots were stale.
                 return check_and_set_config(tx, config.modify_index, config, tx.index) and has_roots
             if not has_roots:
                 return False

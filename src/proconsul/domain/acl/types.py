@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterator
 from functools import cache
 from operator import attrgetter
 from typing import Annotated, Any, TypeVar
@@ -179,12 +180,9 @@ class ACLToken(GoStruct, frozen=True, gc=False):
 
     def hashed(self) -> ACLToken:
         """Returns the token with a hash of the fields that users set."""
-        digest = hashlib.blake2b(digest_size=_HASH_BYTES)
-        _feed(digest, self.description, self.type, self.rules)
-        _feed(digest, "local" if self.local else "global")
-        _feed_links(digest, self.policies, self.roles)
-        _feed_identities(digest, self)
-        return replace(self, raw_hash=raw_bytes(digest.digest()))
+        own = self.description, self.type, self.rules, "local" if self.local else "global"
+        links = (link.id for link in (*(self.policies or ()), *(self.roles or ())))
+        return replace(self, raw_hash=_hash(*own, *links, *_identity_fields(self)))
 
 
 class ACLTokenListStub(GoStruct, frozen=True, gc=False):
@@ -226,9 +224,8 @@ class ACLPolicy(GoStruct, frozen=True, gc=False):
 
     def hashed(self) -> ACLPolicy:
         """Returns the policy with a hash of the fields that users set."""
-        digest = hashlib.blake2b(digest_size=_HASH_BYTES)
-        _feed(digest, self.name, self.description, self.rules, *(self.datacenters or ()))
-        return replace(self, raw_hash=raw_bytes(digest.digest()))
+        digest = _hash(self.name, self.description, self.rules, *(self.datacenters or ()))
+        return replace(self, raw_hash=digest)
 
 
 class ACLPolicyListStub(GoStruct, frozen=True, gc=False):
@@ -259,11 +256,9 @@ class ACLRole(GoStruct, frozen=True, gc=False):
 
     def hashed(self) -> ACLRole:
         """Returns the role with a hash of the fields that users set."""
-        digest = hashlib.blake2b(digest_size=_HASH_BYTES)
-        _feed(digest, self.name, self.description)
-        _feed_links(digest, self.policies)
-        _feed_identities(digest, self)
-        return replace(self, raw_hash=raw_bytes(digest.digest()))
+        links = (link.id for link in self.policies or ())
+        digest = _hash(self.name, self.description, *links, *_identity_fields(self))
+        return replace(self, raw_hash=digest)
 
 
 class ACLBindingRule(GoStruct, frozen=True, gc=False):
@@ -334,20 +329,15 @@ def _fields_of(type_: type[Stub]) -> attrgetter[tuple[Any, ...]]:
 # --- hashes
 
 
-def _feed(digest: hashlib.blake2b, *texts: str) -> None:
-    for text in texts:
-        digest.update(text.encode("utf-8", "surrogateescape"))
+def _hash(*fields: str) -> Raw:
+    data = "".join(fields).encode("utf-8", "surrogateescape")
+    return raw_bytes(hashlib.blake2b(data, digest_size=_HASH_BYTES).digest())
 
 
-def _feed_links(digest: hashlib.blake2b, *lists: list[ACLLink] | None) -> None:
-    for links in lists:
-        _feed(digest, *(link.id for link in links or ()))
-
-
-def _feed_identities(digest: hashlib.blake2b, owner: ACLToken | ACLRole) -> None:
+def _identity_fields(owner: ACLToken | ACLRole) -> Iterator[str]:
     for service in owner.service_identities or ():
-        _feed(digest, service.service_name, *(service.datacenters or ()))
+        yield from (service.service_name, *(service.datacenters or ()))
     for node in owner.node_identities or ():
-        _feed(digest, node.node_name, node.datacenter)
+        yield from (node.node_name, node.datacenter)
     for policy in owner.templated_policies or ():
-        _feed(digest, policy.template_name, policy.name, *(policy.datacenters or ()))
+        yield from (policy.template_name, policy.name, *(policy.datacenters or ()))

@@ -231,9 +231,8 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
     """Yields errors for upstreams without a destination, and for duplicates."""
     keys, listeners = set[tuple[str, ...]](), set[str]()
     for upstream in upstreams:
-        if (
-            upstream.centrally_configured
-        ):  # Consul's transparent proxies add these, without a listener
+        if upstream.centrally_configured:
+            # Consul's transparent proxies add these, without a listener.
             continue
         if (problem := _upstream_problem(upstream)) is not None:
             yield problem

@@ -129,9 +129,8 @@ def check_for_envoy(source: str) -> None:
     try:
         compile_regexp(source)
     except RegexpError as error:
-        if (
-            error.problem != _TOO_LARGE or _estimate_size(source) > SIZE_MAX
-        ):  # the syntax is in doubt
+        if error.problem != _TOO_LARGE or _estimate_size(source) > SIZE_MAX:
+            # The syntax is in doubt.
             raise
         counts = [max(int(count), 1) for count in re.findall(_REPEAT_COUNT, source)]
         may_nest = "){" in source or r"\E{" in source

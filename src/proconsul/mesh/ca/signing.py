@@ -40,11 +40,7 @@ class LeafSigner:
 
     async def _read(self, request_pem: str) -> tuple[SpiffeServiceId | AgentId, RequestedNames]:
         """Returns the identity and the names that a request asks for. Raises `CaError`."""
-
-        def read() -> RequestedNames:
-            return requested_names(load_request(request_pem)[0])
-
-        names = await compute(read)
+        names = await compute(lambda: requested_names(load_request(request_pem)[0]))
         if len(names.uris) != 1:
             # Consul checked only the first one, and signed all of them (CVE-2022-40716)
             raise CaError(f"CSR SAN contains an invalid number of URIs: {len(names.uris)}")

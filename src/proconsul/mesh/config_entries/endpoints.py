@@ -182,9 +182,8 @@ class ConfigEntries:
         return ce.ConfigEntryDeleteResponse(deleted or op == c.DELETE)
 
     async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
-        if (
-            request.kind in unsupported.KINDS
-        ):  # Consul's agents still use what its servers have stored
+        if request.kind in unsupported.KINDS:
+            # Consul's agents still use what its servers have stored.
             require(OpaqueEntry(request.kind, request.name).can_read(call.authorizer))
             listed = await self.list(request, call)
             named = (row for row in listed.entries if go_lower(row.name) == go_lower(request.name))

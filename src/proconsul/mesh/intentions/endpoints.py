@@ -207,9 +207,8 @@ class Intentions:
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
         exact = None if request.intention_id else request.exact
         if not exact and (problem := id_problem(request.intention_id, "failed intention lookup")):
-            raise decode_error(
-                problem, RequestError
-            )  # as in Consul, only some are an `InvalidUuidError`
+            # As in Consul, only some are an `InvalidUuidError`.
+            raise decode_error(problem, RequestError)
         intentions = self._context.store.intentions
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:

@@ -158,9 +158,8 @@ class IntentionReplica:
         await self._commit_entries(c.DELETE, gone, progress)
         progress.begin(len(problems))
         self._wait_ns = RETRY_NS if len(problems) > len(rows.problems) else 0
-        if (
-            context.store.intentions.is_migrated != was_migrated
-        ):  # a server of Consul joined meanwhile
+        if context.store.intentions.is_migrated != was_migrated:
+            # A server of Consul joined meanwhile.
             await self.commit(rows, 0, progress)
         elif problems:
             raise IncompleteCopyError(

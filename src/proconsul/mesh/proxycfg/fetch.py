@@ -109,9 +109,8 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     intentions, providers = response.matches[0] or (), response.jwt_providers or ()
     named = {name for row in intentions for name in provider_names(row.jwt, row.permissions or ())}
     query.wait_ns = WAIT_NS
-    if (
-        named and not providers
-    ):  # Consul's servers do not send them along, or wake this query for them
+    if named and not providers:
+        # Consul's servers do not send them along, or wake this query for them.
         query.wait_ns = PROVIDERS_WAIT_NS
         listing = mesh_requests.ConfigEntryQuery(kind=kinds.JWT_PROVIDER, allow_stale=True)
         providers = [
@@ -146,17 +145,20 @@ async def chain(
     return await compute(partial(usable_chain, found, shares_routes=shares_routes))
 
 
+async def _entry(query: ProxyQuery, kind: str, name: str) -> kinds.ConfigEntry | None:
+    request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
+    return (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+
+
 async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:
     """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
-    request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
-    return gateway_mode_of((await query.next(methods.CONFIG_ENTRY_GET, request)).entry)
+    return gateway_mode_of(await _entry(query, kind, name))
 
 
 async def upstream_limits(query: ProxyQuery, service: str) -> dict[str, int]:
     """Returns `UpstreamConfig.Defaults.Limits` of a `service-defaults` entry."""
     query.make_optional()
-    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_DEFAULTS, name=service)
-    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    entry = await _entry(query, kinds.SERVICE_DEFAULTS, service)
     central = entry.upstream_config if isinstance(entry, kinds.ServiceConfigEntry) else None
     limits = central and central.defaults and central.defaults.limits
     return as_config(limits) if limits else {}
@@ -164,9 +166,8 @@ async def upstream_limits(query: ProxyQuery, service: str) -> dict[str, int]:
 
 async def mesh(query: ProxyQuery) -> kinds.MeshConfigEntry:
     """Returns the entry `mesh`, or an empty one."""
-    request = mesh_requests.ConfigEntryQuery(kind=kinds.MESH, name=kinds.MESH)
     try:
-        entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+        entry = await _entry(query, kinds.MESH, kinds.MESH)
     except UnknownKindError:
         await asyncio.sleep(0 if query.value is None else UNKNOWN_KIND_S)
         entry = query.value
@@ -197,8 +198,7 @@ async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigE
 
 async def ingress_entry(query: ProxyQuery, gateway: str) -> kinds.IngressGatewayConfigEntry:
     """Returns the config entry of an ingress gateway, or an empty one."""
-    request = mesh_requests.ConfigEntryQuery(kind=kinds.INGRESS_GATEWAY, name=gateway)
-    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    entry = await _entry(query, kinds.INGRESS_GATEWAY, gateway)
     return (
         entry
         if isinstance(entry, kinds.IngressGatewayConfigEntry)
@@ -208,8 +208,7 @@ async def ingress_entry(query: ProxyQuery, gateway: str) -> kinds.IngressGateway
 
 async def link_settings(query: ProxyQuery, gateway: str) -> dict[str, kinds.LinkedService]:
     """Returns the services in the entry of a terminating gateway, by their names in lower case."""
-    request = mesh_requests.ConfigEntryQuery(kind=kinds.TERMINATING_GATEWAY, name=gateway)
-    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    entry = await _entry(query, kinds.TERMINATING_GATEWAY, gateway)
     services = entry.services if isinstance(entry, kinds.TerminatingGatewayConfigEntry) else None
     return {go_lower(service.name): service for service in services or ()}
 
@@ -271,9 +270,8 @@ async def _has_local_token(query: ProxyQuery) -> bool:
     request = ACLTokenGetRequest(token_id=query.token, token_id_type=ID_SECRET, allow_stale=True)
     try:
         token = (await query.call(methods.ACL_TOKEN_READ, request)).token
-    except (
-        ProconsulError
-    ):  # ACLs are off, or only the primary has the token. Failover must not wait for it
+    except ProconsulError:
+        # ACLs are off, or only the primary has the token. Failover must not wait for it.
         return False
     return token is not None and token.local
 

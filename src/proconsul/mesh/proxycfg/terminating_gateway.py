@@ -35,9 +35,8 @@ def terminating_gateway_snapshot(
     if trust is None or links is None or settings is None:
         return None
     if (first := inputs.naming_domain(trust.domain)) != trust.domain:
-        trust = replace(
-            trust, other_domains=(*trust.other_domains, first)
-        )  # its connections may be open
+        # Its connections may be open.
+        trust = replace(trust, other_domains=(*trust.other_domains, first))
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
     services = []
     for name in (link.service.name for link in links):

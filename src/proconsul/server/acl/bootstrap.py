@@ -38,23 +38,15 @@ class AclBootstrap:
 
     async def bootstrap(self, request: r.ACLBootstrapRequest, _call: Call) -> t.ACLToken:
         system, rows = self._system, self._system.rows
-        await (
-            system.context.consistent_read()
-        )  # a new primary closes the bootstrap while it prepares
+        # A new primary closes the bootstrap while it prepares.
+        await system.context.consistent_read()
         if not system.is_primary:
             raise AclDisabledError
         reset_index = await self._allowed_by()
         secret = token_id(rows, request.bootstrap_secret, "BootstrapSecret")
         # Even if the command fails: after a restore, a file that stayed would allow another one.
         await self._remove_reset_file()
-        token = t.ACLToken(
-            accessor_id=token_id(rows, "", "AccessorID"),
-            secret_id=secret,
-            description="Bootstrap Token (Global Management)",
-            policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)],
-            type=t.TYPE_MANAGEMENT,
-            raw_create_time=raw_time(system.context.unix_ns()),
-        ).hashed()
+        token = management_token(system, secret, "Bootstrap Token (Global Management)")
         command = r.ACLTokenBootstrapRequest(token, reset_index)
         await system.context.apply(MessageType.ACL_BOOTSTRAP, command)
         log.info("ACL bootstrap completed")
@@ -80,6 +72,18 @@ class AclBootstrap:
                 await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
             except OSError as error:
                 log.warning("failed to remove bootstrap file: error=%s", error)
+
+
+def management_token(system: AclSystem, secret: str, description: str) -> t.ACLToken:
+    """Returns a new token that may do everything. The caller stores it."""
+    return t.ACLToken(
+        accessor_id=token_id(system.rows, "", "AccessorID"),
+        secret_id=secret,
+        description=description,
+        policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)],
+        type=t.TYPE_MANAGEMENT,
+        raw_create_time=raw_time(system.context.unix_ns()),
+    ).hashed()
 
 
 def _read(reset_file: Path) -> int:

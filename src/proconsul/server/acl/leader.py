@@ -22,6 +22,7 @@ from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.rpc.blocking import next_change
+from proconsul.server.acl.bootstrap import management_token
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.replication.fingerprint import FINGERPRINT, federation_fingerprint
@@ -121,14 +122,7 @@ async def _ensure_master(system: AclSystem) -> None:
         log.warning("Configuring a non-UUID master token is deprecated")
     if system.rows.token_by_secret(secret).value is not None:
         return
-    token = t.ACLToken(
-        accessor_id=str(uuid.uuid4()),
-        secret_id=secret,
-        description="Master Token",
-        policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)],
-        type=t.TYPE_MANAGEMENT,
-        raw_create_time=raw_time(system.context.unix_ns()),
-    ).hashed()
+    token = management_token(system, secret, "Master Token")
     if system.rows.can_bootstrap()[0]:
         try:
             await system.context.apply(MessageType.ACL_BOOTSTRAP, r.ACLTokenBootstrapRequest(token))

@@ -85,9 +85,8 @@ class Logins:
                 selector = await load_filter(rule.selector, type(identity.fields))
                 if await run_steps(selector.select([identity.fields])):
                     matching.append(rule)
-            except (
-                FilterError
-            ) as error:  # skipping the rule is not safe, since its policies may deny
+            except FilterError as error:
+                # Skipping the rule is not safe, since its policies may deny.
                 raise RequestError(f"binding rule {rule.id}: {error}") from None
         return matching
 

@@ -76,7 +76,7 @@ class TxnPermissions:
         catalog = self._store.catalog
         row = catalog.node_by_id(wanted.id) if wanted.id else catalog.node(wanted.node)
         seen = row.value is not None and self._authorizer.node_read(row.value.node)
-        return self._cache(
+        return self._keeps_read(
             by_id if wanted.id else name, wanted.node, state.missing_node(wanted.node), seen=seen
         )
 
@@ -88,7 +88,9 @@ class TxnPermissions:
             return True
         stored = self._store.catalog.instance(op.node, op.service.id)
         seen = stored is not None and self._authorizer.service_read(stored.service)
-        return self._cache(row, op.node, state.missing_service(op.node, op.service.id), seen=seen)
+        return self._keeps_read(
+            row, op.node, state.missing_service(op.node, op.service.id), seen=seen
+        )
 
     def _check(self, op: TxnCheckOp) -> bool:
         check, authorizer = op.check, self._authorizer
@@ -100,7 +102,7 @@ class TxnPermissions:
                 if stored.service_name
                 else authorizer.node_read(stored.node)
             )
-            return self._cache(row, check.node, state.missing_check(check), seen=seen)
+            return self._keeps_read(row, check.node, state.missing_check(check), seen=seen)
         self._writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(self._writer.may_write_node(check.node), "node:write", check.node)
@@ -111,7 +113,7 @@ class TxnPermissions:
         self._written.add(row)
         return True
 
-    def _cache(self, row: tuple[str, ...], node: str, missing: str, *, seen: bool) -> bool:
+    def _keeps_read(self, row: tuple[str, ...], node: str, missing: str, *, seen: bool) -> bool:
         if seen or row in self._written:
             return True
         if self._authorizer.node_read(node):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -15,7 +16,7 @@ from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, with_meta
 from proconsul.util.errors import ProconsulError
@@ -76,23 +77,13 @@ class GossipOps:
     async def _remote(self, request: ops.KeyringRequest) -> list[ops.KeyringResponse]:
         """Asks the LAN pools of all other datacenters. Raises `RequestError` if one cannot be asked."""
         others = sorted(set(self._datacenters()) - {self._context.datacenter})
-        calls = (self._in_datacenter(name, request) for name in others)
-        rows: list[ops.KeyringResponse] = []
-        for result in await run_concurrently("keyring", calls):
-            if isinstance(result, BaseException):
-                # A final error, so that the forwarder does not repeat the whole operation.
-                raise RequestError(str(result) or type(result).__name__) from result
-            rows += result.responses or ()
-        return rows
-
-    async def _in_datacenter(
-        self, datacenter: str, request: ops.KeyringRequest
-    ) -> ops.KeyringResponses | ProconsulError | TimeoutError:
-        method = methods.INTERNAL_KEYRING_OPERATION
+        ask = partial(self._context.call_datacenter, methods.INTERNAL_KEYRING_OPERATION)
         try:
-            return await self._context.call_datacenter(method, datacenter, request)
+            results = await gather_in_order(*(ask(name, request) for name in others))
         except (ProconsulError, TimeoutError) as error:
-            return error
+            # A final error, so that the forwarder does not repeat the whole operation.
+            raise RequestError(str(error) or type(error).__name__) from error
+        return [row for result in results for row in result.responses or ()]
 
     async def event(self, request: ops.EventFireRequest, call: Call) -> ops.EventFireResponse:
         """Sends a user event to all agents of the datacenter."""

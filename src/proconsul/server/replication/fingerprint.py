@@ -11,7 +11,6 @@ from msgspec import Struct
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
-from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import DisabledError
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
@@ -22,7 +21,6 @@ from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scope import gather_in_order
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
-from proconsul.wire.gotime import decode_time
 
 _ROOTS_MAX = 128
 
@@ -130,7 +128,7 @@ async def _fallback_ids(read: RpcCaller, token: str) -> tuple[str, ...]:
 
 def _created_ns(token: ACLToken | None) -> int:
     """Returns 0 without a token, and for one from before Consul 1.4, which has Go's zero time."""
-    return max(0, decode_time(bytes_of(token.raw_create_time))) if token else 0
+    return max(0, token.created_ns) if token else 0
 
 
 async def unless_disabled(

@@ -172,9 +172,8 @@ def delete_node(tx: Transaction, name: str) -> None:
         return
     for check_id in list(t.checks.get(key, ())):
         delete_check(tx, key, check_id)
-    delete_services(
-        tx, key, sorted(t.services.get(key, ()))
-    )  # the order decides the free virtual IP
+    # The order decides the free virtual IP.
+    delete_services(tx, key, sorted(t.services.get(key, ())))
     if key in t.coordinates:
         tx.remove(t.coordinates, key)
         tx.bump(COORDINATES)

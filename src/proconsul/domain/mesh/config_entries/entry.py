@@ -145,9 +145,8 @@ def meta_problems(meta: dict[str, str] | None) -> Iterator[str]:
 def _all_meta_problems(meta: dict[str, str]) -> Iterator[str]:
     if len(meta) > META_PAIRS_MAX:
         yield f"Meta exceeds maximum element count {META_PAIRS_MAX}"
-    pairs = islice(
-        meta.items(), _CHECKED_PAIRS_MAX
-    )  # comparing overlong keys to their ends would be slow
+    # Comparing overlong keys to their ends would be slow.
+    pairs = islice(meta.items(), _CHECKED_PAIRS_MAX)
     for key, value in sorted(pairs, key=lambda pair: pair[0][: META_KEY_LENGTH_MAX + 1]):
         if len(key.encode("utf-8", "surrogateescape")) > META_KEY_LENGTH_MAX:
             yield f"Meta key {quote(key)} exceeds maximum length {META_KEY_LENGTH_MAX}"
