@@ -115,7 +115,7 @@ async def test_one_leaf_for_all_callers() -> None:
 
 @pytest.mark.parametrize(
     "work",
-    ["proconsul.mesh.ca.leaf.signing_request", "proconsul.pki.certificates.requested_names"],
+    ["proconsul.mesh.ca.leaf.signing_request", "proconsul.mesh.ca.signing.requested_names"],
 )
 async def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
     monkeypatch: pytest.MonkeyPatch, work: str
