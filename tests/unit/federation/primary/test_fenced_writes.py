@@ -10,7 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
-from proconsul.cluster.rate import Signal
 from proconsul.domain.acl.requests import ACLLoginParams
 from proconsul.domain.acl.types import ACLAuthMethod, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.errors import DomainError
@@ -18,6 +17,7 @@ from proconsul.domain.federation.promotion import HANDOVER, Handover
 from proconsul.domain.federation.states import FederationState
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc.methods import METHODS
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.replication.replicator import ReplicationStatus
 from tests.support.issuer_support import Issuer
 from tests.support.promotion_support import federation
