@@ -53,21 +53,26 @@ def may_be_guarded(struct: type) -> bool:
     return struct is list or _may_hold(struct, _is_guarded)
 
 
-def without_guarded_fields(value: Any) -> Any:
-    """Returns a struct or a list without the fields that some build of proconsul lacks."""
-    if not guarded_requirements(value):
-        return value
+def without_guarded_fields(value: Any, kept: Capability = Capability.NONE) -> Any:
+    """Returns a value without the fields that some build of proconsul lacks, except those of `kept`.
+
+    Empty values go too. They need no capability, but a build that has the field may take them for a change.
+    """
     if isinstance(value, dict):
-        return {key: without_guarded_fields(item) for key, item in value.items()}
-    if not isinstance(value, Struct):
-        return type(value)(map(without_guarded_fields, value))
-    changes = {
-        field.name: field.default
-        if is_guarded or field.name == _SIDECAR
-        else without_guarded_fields(getattr(value, field.name))
-        for field, is_guarded in _plan(type(value), _is_guarded)
-    }
-    return replace(value, **changes)
+        return {key: without_guarded_fields(item, kept) for key, item in value.items()}
+    if isinstance(value, (list, tuple)):
+        return type(value)(without_guarded_fields(item, kept) for item in value)
+    changes: dict[str, Any] = {}
+    for field, _ in _plan(type(value), _is_guarded) if isinstance(value, Struct) else ():
+        if (item := getattr(value, field.name)) == field.default:
+            continue
+        if field.needs & GUARDED & ~kept:
+            changes[field.name] = field.default
+        elif field.name != _SIDECAR:
+            changes[field.name] = without_guarded_fields(item, kept)
+        elif (body := _typed(item)) != (rest := without_guarded_fields(body, kept)):
+            changes[field.name] = rest.as_stored()
+    return replace(value, **changes) if changes else value
 
 
 def unsupported_fields_in(value: Any) -> Iterator[str]:
@@ -116,10 +121,16 @@ def _search(value: Any, wanted: Callable[[Field], bool]) -> list[Requirement]:
 
 
 def _typed(sidecar: dict[str, Any]) -> ServiceBody | None:
+    """Returns None for a malformed or nested definition, which no leader logs."""
     try:
-        return decode(encode(sidecar), ServiceBody)
-    except WireError:  # every build stores None instead
+        body = decode(encode(sidecar), ServiceBody)
+    except WireError:
         return None
+    return None if body.connect and body.connect.sidecar_service else body
+
+
+def _stored_type(field: Field, wanted: Callable[[Field], bool]) -> Any:
+    return ServiceBody if field.name == _SIDECAR and wanted is _is_guarded else field.type
 
 
 def _is_used(field: Field, value: Any) -> bool:
@@ -139,9 +150,7 @@ def _plan(struct: type, wanted: Callable[[Field], bool]) -> list[tuple[Field, bo
     return [
         (field, wanted(field))
         for field in declared_fields(struct)
-        if wanted(field)
-        or _may_hold(field.type, wanted)
-        or (field.name == _SIDECAR and wanted is _is_guarded and may_be_guarded(ServiceBody))
+        if wanted(field) or _may_hold(_stored_type(field, wanted), wanted)
     ]
 
 
@@ -155,5 +164,5 @@ def _may_hold(type_: Any, wanted: Callable[[Field], bool]) -> bool:
             # A config entry may be of any kind.
             if hasattr(inner, "NEEDS") or any(map(wanted, declared_fields(inner))):
                 return True
-            pending += (field.type for field in declared_fields(inner))
+            pending += (_stored_type(field, wanted) for field in declared_fields(inner))
     return False

@@ -20,7 +20,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.log.commands import adapt_command, check_command
 from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
-from proconsul.domain.requirements import guarded_requirements
+from proconsul.domain.requirements import guarded_requirements, without_guarded_fields
 from proconsul.domain.system_metadata import (
     DELETE,
     UPSERT,
@@ -229,6 +229,7 @@ class ServerContext:
         With `may_ignore`, servers that do not know this type of command skip it.
         """
         needs = self.replicas.check_command(type_, request)
+        request = without_guarded_fields(request, needs or Capability.NONE)
         request = adapt_command(request, self.store.tables.rules, self.raft_servers)
         data = encode_command(type_, request)
         if may_ignore:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import NoLeaderError
-from proconsul.domain.requirements import requirements
+from proconsul.domain.requirements import guarded_requirements, requirements
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.limits import RequestLimits
@@ -88,8 +88,8 @@ class ServerRoutes:
         elif requirements(request):
             leader = self.leader()
             via = self._router.server_at(datacenter, leader.address) if leader else None
-            if via is None:  # Raft can know the leader before gossip knows its capabilities
-                raise NoLeaderError
+            if via is None and guarded_requirements(request):
+                raise NoLeaderError  # Raft can know the leader before gossip knows its capabilities
             self._router.check_write(datacenter, request, via)
 
     def servers(self, datacenter: str) -> list[Destination]:

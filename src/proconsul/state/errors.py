@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from proconsul.domain.errors import BootstrapClosedError
+from proconsul.domain.errors import BootstrapClosedError, DomainError
 from proconsul.util.errors import ProconsulError
 
 
-class StateError(ProconsulError):
+class StateError(DomainError):
     """A command that the state refuses. It changed nothing; every server refuses it alike."""
 
 

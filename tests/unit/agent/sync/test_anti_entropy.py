@@ -15,6 +15,7 @@ from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoLeaderError, NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.state.errors import StateError
 from proconsul.testing.waiting import until
 from tests.support.services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
@@ -118,12 +119,14 @@ async def test_changes_are_sent_when_they_happen() -> None:
         assert not agent.state.check_entries()
 
 
+@pytest.mark.parametrize("refusal", [RefusedError, StateError], ids=["by RPC", "on the leader"])
 async def test_a_refused_service_does_not_hold_up_the_others(
+    refusal: type[Exception],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(anti_entropy, "RETRY_S_MIN", 0.01)
     agent = _Agent()
-    agent.catalog.errors["bad"] = RefusedError("Invalid service address")
+    agent.catalog.errors["bad"] = refusal("Invalid service address")
     agent.state.add_service(_service("bad"))
     agent.state.add_service(_service("good"))
     agent.state.add_check(_check("bad-check", "bad"), now=0)

@@ -26,9 +26,10 @@ from tests.support.single_server import PRIMARY_ACL, call, error_of, leading_ser
 FENCED = "nothing was written, because dc2 is being promoted"
 NOT_SHARED = {
     # Each datacenter has its own data of these kinds.
-    "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal", "AgentCA",
+    "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal",
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
-    "ACL.AuthMethodSet", "Federation.DiscardConflicts",
+    "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew", "AgentCA.Revoke",
+    "AgentCA.SignIntermediate",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
     # The handover itself needs these.
@@ -52,7 +53,7 @@ async def _begin_handover(server: Server) -> None:
 async def test_every_write_of_shared_data_is_refused_during_a_handover() -> None:
     async with leading_server() as server:
         await _begin_handover(server)
-        assert "Intention.Apply" in SHARED_WRITES
+        assert {"Intention.Apply", "AgentCA.Rotate"} <= set(SHARED_WRITES)
         for name in SHARED_WRITES:
             assert FENCED in await error_of(server, name), name
         for op in ("update", "upsert", "delete"):

@@ -1,0 +1,91 @@
+"""What a real leader refuses, and what it logs, beside a server that lacks a capability (ADR 35)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from proconsul.cluster.server_meta import parse_server
+from proconsul.compat.capabilities import Capability
+from proconsul.domain import requirements
+from proconsul.domain.catalog.types import NodeService, ServiceConnect, ServicePort
+from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.mesh.ca.types import CAConfiguration
+from tests.support.single_server import call, error_of, leading_server
+
+TAGS = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2", "id": "s2", "dc": "dc1"}
+CONSUL = parse_server("s2", "127.0.0.2", TAGS)
+OLDER = parse_server("s2", "127.0.0.2", TAGS | {"proconsul": "0.1.0"})
+
+
+@pytest.fixture(autouse=True)
+def ports_are_new(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Treats `Ports` of services like a field that a later release of ours has added."""
+
+    def forget_plans() -> None:
+        requirements._plan.cache_clear()
+        requirements._may_hold.cache_clear()
+
+    monkeypatch.setattr(requirements, "GUARDED", requirements.GUARDED | Capability.SCHEMA_1_22)
+    forget_plans()
+    yield
+    forget_plans()
+
+
+def web(**sidecar: Any) -> NodeService:
+    return NodeService(service="web", connect=ServiceConnect(sidecar_service={"Port": 1} | sidecar))
+
+
+async def test_a_new_field_is_also_refused_in_the_definition_of_a_sidecar() -> None:
+    ports = [{"Name": "http", "Port": 80}]
+    async with leading_server() as server:
+        server.context.replicas.joining = CONSUL
+        error = await error_of(server, "Catalog.Register", service=web(Ports=ports))
+        assert "cannot store Service.Connect.SidecarService.Ports" in error
+        server.context.replicas.joining = None
+        await call(server, "Catalog.Register", service=web(Ports=ports))
+        assert server.store.catalog.instance("n1", "web").connect == web(Ports=ports).connect
+
+
+async def test_an_empty_value_of_a_new_field_is_no_change_for_any_replica() -> None:
+    async with leading_server() as server:
+        await call(server, "Catalog.Register", service=web())
+        before = server.store.catalog.instance("n1", "web")
+        await call(server, "Catalog.Register", service=web(Ports=[]))
+        assert server.store.catalog.instance("n1", "web") == before
+
+
+async def test_only_new_fields_wait_until_gossip_knows_the_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with leading_server() as server:
+        monkeypatch.setattr(server.router, "server_at", lambda *_: None)
+        server.routes.check_write("dc1", NodeService(socket_path="/run/web.sock"))
+        with pytest.raises(NoLeaderError):
+            server.routes.check_write("dc1", NodeService(ports=[ServicePort("http", 80)]))
+
+
+@pytest.mark.parametrize(
+    ("other", "method", "params", "is_refused"),
+    [
+        (OLDER, "kubernetes", {"role": "ca"}, True),
+        (OLDER, "approle", {"role_id": "ca"}, False),
+        (None, "kubernetes", {"role": "ca"}, False),
+    ],
+)
+async def test_a_login_to_vault_is_refused_only_if_a_server_lacks_its_method(
+    other: Any, method: str, params: dict[str, str], is_refused: bool
+) -> None:
+    settings = {
+        "Address": "http://127.0.0.1:1",
+        "RootPKIPath": "root",
+        "IntermediatePKIPath": "dc1",
+        "AuthMethod": {"Type": method, "Params": params},
+    }
+    config = CAConfiguration(provider="vault", config=settings)
+    async with leading_server() as server:
+        server.context.replicas.joining = other
+        error = await error_of(server, "ConnectCA.ConfigurationSet", config=config)
+    assert (f"cannot log in to Vault by {method}: upgrade the server s2" in error) == is_refused
