@@ -15,6 +15,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Empty, Method
 from proconsul.server.reads import RequestError
+from proconsul.settings.raft import DEFAULT_AUTOPILOT
 from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import ServerInMemory, only_ok, registration
 
@@ -40,7 +41,7 @@ def test_autopilot_is_configured() -> None:
     dc = o.DCSpecificRequest()
     with pytest.raises(RequestError, match="autopilot config not initialized yet"):
         server.call(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
-    write = op.AutopilotSetConfigRequest(config=op.DEFAULT_AUTOPILOT)
+    write = op.AutopilotSetConfigRequest(config=DEFAULT_AUTOPILOT)
     assert (
         server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, write) is False
     )  # no CAS, no response

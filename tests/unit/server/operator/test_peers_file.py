@@ -172,7 +172,7 @@ async def test_a_survivor_of_three_goes_on_alone(tmp_path: Path) -> None:
         index = leader.raft.last_index
         await until(lambda: all(s.raft.last_index >= index for s in servers))
     survivor = configs[1]
-    address = f"127.0.0.1:{survivor.rpc_advertise[1]}"
+    address = f"127.0.0.1:{survivor.addresses.rpc_advertise[1]}"
     order(tmp_path / "s2" / "raft", [{"id": survivor.identity.node_id, "address": address}])
     alone = Server(survivor, Metrics())
     async with running(alone):
