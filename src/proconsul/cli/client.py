@@ -111,11 +111,8 @@ def settings_from(parsed: Parsed) -> ConnectionSettings:
 
 
 def _env_bool(name: str, default: bool) -> bool:
-    text = os.environ.get(name, "")
-    if not text:
-        return default
     try:
-        return parse_bool(text)
+        return parse_bool(os.environ.get(name, ""))
     except ValueError:
         return default
 
@@ -150,12 +147,7 @@ class Client:
 
     def get_or_none(self, path: str, query: Query | None = None) -> Any:
         """Does the same as `get`, but returns None if the agent answers 404."""
-        try:
-            return self.get(path, query)
-        except ApiError as error:
-            if error.status == 404:
-                return None
-            raise
+        return self.get_indexed(path, query)[0]
 
     def put(self, path: str, body: bytes = b"", query: Query | None = None) -> bytes:
         """Sends a PUT and returns the raw answer."""

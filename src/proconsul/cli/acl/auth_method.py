@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.command import (
-    NAMESPACED_FLAGS,
-    command,
-    connect,
-)
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, string_flag
 from proconsul.util.goduration import parse_duration_ns
@@ -32,7 +28,7 @@ _METHOD_FIELDS = (
     "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
 _NAME = string_flag("name", "The name of the auth method.")
-_SHOWN = (s.meta_flag("auth method"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_SHOWN = (s.meta_flag("auth method"), FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (
     _NAME,
     string_flag("display-name", "A name for people"),
@@ -77,20 +73,18 @@ def _pretty_method_stub(row: s.AclRow, *, meta: bool) -> str:
 
 
 @command(*_SHOWN)
-def list_all(parsed: Parsed) -> int:
+def list_all(parsed: Parsed) -> None:
     """Lists the auth methods, by which people and programs log in.
 
     $ proconsul acl auth-method list
     """
-    client = connect(parsed)
-    what = "Failed to retrieve the auth method list"
-    rows = s.attempt(what, lambda: client.get("/v1/acl/auth-methods")) or []
+    rows = s.list_rows(parsed, "auth method", "/v1/acl/auth-methods")
     shown = "".join(_pretty_method_stub(row, meta=parsed["meta"]) for row in rows)
-    return s.show(parsed, rows, shown)
+    s.show(parsed, rows, shown)
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> int:
-    return s.show(parsed, s.in_order(row, _METHOD_FIELDS), _pretty_method(row, meta=parsed["meta"]))
+def _show(parsed: Parsed, row: s.AclRow) -> None:
+    s.show(parsed, s.in_order(row, _METHOD_FIELDS), _pretty_method(row, meta=parsed["meta"]))
 
 
 def _name(parsed: Parsed) -> str:
@@ -121,15 +115,13 @@ def _config(parsed: Parsed, base: s.AclRow) -> object:
     return (base.get("Config") or {}) | given
 
 
-def _write(parsed: Parsed, base: s.AclRow, failure: str) -> int:
+def _write(parsed: Parsed, base: s.AclRow, failure: str) -> None:
     method = base | s.given_fields(parsed, _SETTINGS) | {"Config": _config(parsed, base)}
-    return _show(
-        parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(_PATH, method)))
-    )
+    _show(parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(_PATH, method))))
 
 
 @command(string_flag("type", "The type {jwt|kubernetes}"), *_CONTENT)
-def create(parsed: Parsed) -> int:
+def create(parsed: Parsed) -> None:
     r"""Lets programs log in with the JWTs of an issuer, or with the service accounts of
     Kubernetes. Binding rules decide what they may do.
 
@@ -138,20 +130,20 @@ def create(parsed: Parsed) -> int:
     """
     s.require_flags(parsed, "type", "name")
     base = {"Name": parsed["name"], "Type": parsed["type"]}
-    return _write(parsed, base, "Failed to create new auth method")
+    _write(parsed, base, "Failed to create new auth method")
 
 
 @command(_NAME, *_SHOWN, usage="-name NAME [options]")
-def read(parsed: Parsed) -> int:
+def read(parsed: Parsed) -> None:
     """Shows an auth method and its configuration.
 
     $ proconsul acl auth-method read -name minikube
     """
-    return _show(parsed, _stored(parsed))
+    _show(parsed, _stored(parsed))
 
 
 @command(s.no_merge_flag("auth method"), *_CONTENT)
-def update(parsed: Parsed) -> int:
+def update(parsed: Parsed) -> None:
     """Changes an auth method. What is not given stays as it is, unless -no-merge is set.
     -config replaces the whole configuration.
 
@@ -159,13 +151,13 @@ def update(parsed: Parsed) -> int:
     """
     old = _stored(parsed)
     base = s.in_order(old, ("Name", "Type")) if parsed["no-merge"] else old
-    return _write(parsed, base, f"Error updating auth method {go_quote(old['Name'])}")
+    _write(parsed, base, f"Error updating auth method {go_quote(old['Name'])}")
 
 
 @command(_NAME, *NAMESPACED_FLAGS)
-def delete(parsed: Parsed) -> int:
+def delete(parsed: Parsed) -> None:
     """Deletes an auth method with its binding rules and all tokens that it has issued.
 
     $ proconsul acl auth-method delete -name ci
     """
-    return s.delete(connect(parsed), "auth method", _name(parsed))
+    s.delete(connect(parsed), "auth method", _name(parsed))

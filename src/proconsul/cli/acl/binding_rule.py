@@ -5,12 +5,7 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.command import (
-    NAMESPACED_FLAGS,
-    command,
-    connect,
-    pairs,
-)
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, pairs
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
@@ -24,7 +19,7 @@ _SETTINGS = {
 }
 _ID = s.id_flag("binding rule", "ID")
 _METHOD = string_flag("method", "The name of the auth method")
-_SHOWN = (s.meta_flag("binding rule"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_SHOWN = (s.meta_flag("binding rule"), FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (
     string_flag("description", "A description of the binding rule"),
     string_flag("selector", "An expression that an identity must match. Without it, all match"),
@@ -48,25 +43,23 @@ def _rule_lines(row: s.AclRow, indent: str, *, meta: bool) -> str:
 
 
 @command(_METHOD, *_SHOWN)
-def list_all(parsed: Parsed) -> int:
+def list_all(parsed: Parsed) -> None:
     """Lists the rules that say which roles and services a login gets.
 
     $ proconsul acl binding-rule list
     $ proconsul acl binding-rule list -method minikube
     """
-    client = connect(parsed)
     query = {"authmethod": parsed["method"]} if parsed["method"] else None
-    what = "Failed to retrieve the binding rule list"
-    rows = s.attempt(what, lambda: client.get("/v1/acl/binding-rules", query)) or []
+    rows = s.list_rows(parsed, "binding rule", "/v1/acl/binding-rules", query)
     shown = "".join(
         f"{row['ID']}:\n" + _rule_lines(row, "   ", meta=parsed["meta"]) for row in rows
     )
-    return s.show(parsed, rows, shown)
+    s.show(parsed, rows, shown)
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> int:
+def _show(parsed: Parsed, row: s.AclRow) -> None:
     pretty = f"ID:           {row['ID']}\n" + _rule_lines(row, "", meta=parsed["meta"])
-    return s.show(parsed, row, pretty)
+    s.show(parsed, row, pretty)
 
 
 def _id(parsed: Parsed) -> str:
@@ -85,41 +78,37 @@ def _stored(parsed: Parsed) -> s.AclRow:
     return row
 
 
-def _write(parsed: Parsed, path: str, base: s.AclRow, failure: str) -> int:
+def _write(parsed: Parsed, path: str, base: s.AclRow, failure: str) -> None:
     rule: s.AclRow = {"BindType": "service"} | base | s.given_fields(parsed, _SETTINGS)
     if parsed["bind-vars"]:
         rule["BindVars"] = pairs(parsed["bind-vars"], "bind-vars")
     elif rule["BindType"] != "templated-policy":
         rule.pop("BindVars", None)
-    return _show(
-        parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(path, rule)))
-    )
+    _show(parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(path, rule))))
 
 
 @command(_METHOD, *_CONTENT)
-def create(parsed: Parsed) -> int:
+def create(parsed: Parsed) -> None:
     r"""Grants an identity, a role or a policy to the logins that match a selector.
 
     $ proconsul acl binding-rule create -method minikube -bind-type service \
         -bind-name '${serviceaccount.name}' -selector 'serviceaccount.namespace == shop'
     """
     s.require_flags(parsed, "method", "bind-name")
-    return _write(
-        parsed, _PATH, {"AuthMethod": parsed["method"]}, "Failed to create new binding rule"
-    )
+    _write(parsed, _PATH, {"AuthMethod": parsed["method"]}, "Failed to create new binding rule")
 
 
 @command(_ID, *_SHOWN, usage="-id ID [options]")
-def read(parsed: Parsed) -> int:
+def read(parsed: Parsed) -> None:
     """Shows a binding rule. The beginning of its ID is enough if no other has the same.
 
     $ proconsul acl binding-rule read -id 43cb72df
     """
-    return _show(parsed, _stored(parsed))
+    _show(parsed, _stored(parsed))
 
 
 @command(_ID, s.no_merge_flag("binding rule"), *_CONTENT)
-def update(parsed: Parsed) -> int:
+def update(parsed: Parsed) -> None:
     """Changes a binding rule for later logins. What is not given stays as it is, unless
     -no-merge is set.
 
@@ -127,13 +116,13 @@ def update(parsed: Parsed) -> int:
     """
     old = _stored(parsed)
     failure = f"Error updating binding rule {go_quote(old['ID'])}"
-    return _write(parsed, f"{_PATH}/{old['ID']}", {} if parsed["no-merge"] else old, failure)
+    _write(parsed, f"{_PATH}/{old['ID']}", {} if parsed["no-merge"] else old, failure)
 
 
 @command(_ID, *NAMESPACED_FLAGS)
-def delete(parsed: Parsed) -> int:
+def delete(parsed: Parsed) -> None:
     """Deletes a binding rule. Tokens of earlier logins keep their permissions.
 
     $ proconsul acl binding-rule delete -id 43cb72df
     """
-    return s.delete(connect(parsed), "binding rule", _id(parsed))
+    s.delete(connect(parsed), "binding rule", _id(parsed))

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.client import Client
-from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.parsing import parse_rules
@@ -23,7 +22,7 @@ _LIST, _PATH = "/v1/acl/policies", "/v1/acl/policy"
 _EITHER = "Must specify either the -id or -name parameters"
 _ID = s.id_flag("policy", "ID")
 _NAME = string_flag("name", "The name of the policy.")
-_SHOWN = (s.meta_flag("policy"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_SHOWN = (s.meta_flag("policy"), FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (
     string_flag("description", "A description of the policy"),
     strings_flag(
@@ -46,12 +45,12 @@ def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
     return text + (s.meta_lines(row, 14, indent) if meta else "")
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> int:
+def _show(parsed: Parsed, row: s.AclRow) -> None:
     with suppress(RulesError):  # the servers have accepted the rules, and may run another version
         if warning := parse_rules(row["Rules"]).warning:
             err(f"Warning: {warning}")
     pretty = _pretty(row, meta=parsed["meta"]) + f"Rules:\n{row['Rules']}"
-    return s.show(parsed, s.in_order(row, _FIELDS), pretty)
+    s.show(parsed, s.in_order(row, _FIELDS), pretty)
 
 
 @command(
@@ -65,7 +64,7 @@ def _show(parsed: Parsed, row: s.AclRow) -> int:
     *_SHOWN,
     usage="-name NAME [options]",
 )
-def create(parsed: Parsed) -> int:
+def create(parsed: Parsed) -> None:
     r"""Creates a policy: rules that tokens and roles can be linked to. The rules are
     given as text, as @ and the name of a file, or as - for standard input.
 
@@ -86,8 +85,7 @@ def create(parsed: Parsed) -> int:
         "Datacenters": parsed["valid-datacenter"] or None,
         "Rules": s.attempt("Error loading rules", lambda: _rules(client, parsed)),
     }
-    what = "Failed to create new policy"
-    return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(_PATH, policy))))
+    _show(parsed, s.write(client, _PATH, policy, "Failed to create new policy"))
 
 
 def _rules(client: Client, parsed: Parsed) -> str:
@@ -108,7 +106,7 @@ def _found(client: Client, parsed: Parsed) -> str:
 
 
 @command(_ID, _NAME, *_SHOWN, usage="[options] POLICY")
-def read(parsed: Parsed) -> int:
+def read(parsed: Parsed) -> None:
     """Shows a policy with its rules. It is found by its ID, of which the beginning is
     enough, or by its name.
 
@@ -118,11 +116,11 @@ def read(parsed: Parsed) -> int:
     client = connect(parsed)
     policy_id = _found(client, parsed)
     what = f"Error reading policy {go_quote(policy_id)}"
-    return _show(parsed, s.attempt(what, lambda: client.get(f"{_PATH}/{policy_id}")))
+    _show(parsed, s.attempt(what, lambda: client.get(f"{_PATH}/{policy_id}")))
 
 
 @command(_ID, _NAME, *_CONTENT, s.no_merge_flag("policy"), *_SHOWN)
-def update(parsed: Parsed) -> int:
+def update(parsed: Parsed) -> None:
     """Changes a policy. What is not given stays as it is, unless -no-merge is set.
 
     $ proconsul acl policy update -name operators -rules @operators.hcl
@@ -135,7 +133,8 @@ def update(parsed: Parsed) -> int:
     policy_id = _found(client, parsed)
     rules = s.attempt("Error loading data source", lambda: s.data_source(parsed["rules"]))
     path, shown = f"{_PATH}/{policy_id}", go_quote(policy_id)
-    given = {
+    policy = {
+        "ID": policy_id,
         "Name": parsed["name"],
         "Description": parsed["description"],
         "Rules": rules,
@@ -145,33 +144,27 @@ def update(parsed: Parsed) -> int:
         old = s.attempt(f"Error reading policy {shown}", lambda: client.get(path))
         flags = {"Name": "name", "Description": "description", "Rules": "rules"}
         flags["Datacenters"] = "valid-datacenter"
-        given = {
-            field: given[field] if flag in parsed.given else old.get(field)
-            for field, flag in flags.items()
-        }
-    policy = {"ID": policy_id, **given}
-    what = f"Error updating policy {shown}"
-    return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(path, policy))))
+        policy |= {key: old.get(key) for key, flag in flags.items() if flag not in parsed.given}
+    _show(parsed, s.write(client, path, policy, f"Error updating policy {shown}"))
 
 
 @command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] POLICY")
-def delete(parsed: Parsed) -> int:
+def delete(parsed: Parsed) -> None:
     """Deletes a policy. Tokens and roles that are linked to it lose what it allowed.
 
     $ proconsul acl policy delete -name operators
     """
     client = connect(parsed)
     policy_id = _found(client, parsed)
-    return s.delete(client, "policy", policy_id)
+    s.delete(client, "policy", policy_id)
 
 
 @command(*_SHOWN)
-def list_all(parsed: Parsed) -> int:
+def list_all(parsed: Parsed) -> None:
     """Lists the policies without their rules.
 
     $ proconsul acl policy list
     """
-    client = connect(parsed)
-    rows = s.attempt("Failed to retrieve the policy list", lambda: client.get(_LIST)) or []
+    rows = s.list_rows(parsed, "policy", _LIST)
     shown = "".join(_pretty(row, meta=parsed["meta"], indent="   ") for row in rows)
-    return s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
+    s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
-
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import templated_policy
-from proconsul.cli.command import NAMESPACED_FLAGS, command, connect
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.goquote import go_quote
@@ -19,24 +17,23 @@ _LIST, _PATH = "/v1/acl/roles", "/v1/acl/role"
 _ID = s.id_flag("role", "ID")
 _NAME = string_flag("name", "The name of the role.")
 _DESCRIPTION = string_flag("description", "A description of the role")
-_SHOWN = (s.meta_flag("role"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_SHOWN = (s.meta_flag("role"), FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
 
 
 def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
     text = s.named_lines(row, indent) + (s.meta_lines(row, 14, indent) if meta else "")
-    links = s.link_lines("Policies", row.get("Policies"), indent)
-    return text + links + s.identity_lines(row, indent)
+    return text + s.grant_lines(row, indent)
 
 
-def _show(parsed: Parsed, row: s.AclRow) -> int:
-    return s.show(parsed, s.in_order(row, _FIELDS), _pretty(row, meta=parsed["meta"]))
+def _show(parsed: Parsed, row: s.AclRow) -> None:
+    s.show(parsed, s.in_order(row, _FIELDS), _pretty(row, meta=parsed["meta"]))
 
 
 @command(
     *templated_policy.flags(), templated_policy.VAR_FLAG, *_CONTENT, usage="-name NAME [options]"
 )
-def create(parsed: Parsed) -> int:
+def create(parsed: Parsed) -> None:
     """Creates a role: a set of policies and identities that tokens can be linked to.
 
     $ proconsul acl role create -name on-call -policy-name operators -policy-name web-config
@@ -64,12 +61,11 @@ def create(parsed: Parsed) -> int:
         "NodeIdentities": s.node_identities(parsed),
     }
     templated_policy.attach(role, templated)
-    what = "Failed to create new role"
-    return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(_PATH, role))))
+    _show(parsed, s.write(client, _PATH, role, "Failed to create new role"))
 
 
 @command(_ID, _NAME, *_SHOWN, usage="[options] ROLE")
-def read(parsed: Parsed) -> int:
+def read(parsed: Parsed) -> None:
     """Shows a role. It is found by its ID, of which the beginning is enough, or by its
     name.
 
@@ -86,11 +82,11 @@ def read(parsed: Parsed) -> int:
     row = s.attempt(f"Error reading role {shown}", lambda: client.get_or_none(path))
     if row is None:
         raise CommandError(f"Role not found with {how} {shown}")
-    return _show(parsed, row)
+    _show(parsed, row)
 
 
 @command(_ID, s.no_merge_flag("role"), *templated_policy.UPDATE_FLAGS, *_CONTENT)
-def update(parsed: Parsed) -> int:
+def update(parsed: Parsed) -> None:
     """Changes a role. What is given is added to its policies and identities, unless
     -no-merge is set: then it replaces them.
 
@@ -125,12 +121,11 @@ def update(parsed: Parsed) -> int:
     templated_policy.attach(
         role, templated_policy.updated(parsed, {} if parsed["no-merge"] else old)
     )
-    what = f"Error updating role {shown}"
-    return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(path, role))))
+    _show(parsed, s.write(client, path, role, f"Error updating role {shown}"))
 
 
 @command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] -id ROLE")
-def delete(parsed: Parsed) -> int:
+def delete(parsed: Parsed) -> None:
     """Deletes a role. Tokens that are linked to it lose what it allowed.
 
     $ proconsul acl role delete -name on-call
@@ -138,16 +133,15 @@ def delete(parsed: Parsed) -> int:
     if not parsed["id"] and not parsed["name"]:
         raise CommandError("Must specify the -id or -name parameters")
     client = connect(parsed)
-    return s.delete(client, "role", s.selected_id(client, parsed, "role", _LIST))
+    s.delete(client, "role", s.selected_id(client, parsed, "role", _LIST))
 
 
 @command(*_SHOWN)
-def list_all(parsed: Parsed) -> int:
+def list_all(parsed: Parsed) -> None:
     """Lists the roles.
 
     $ proconsul acl role list
     """
-    client = connect(parsed)
-    rows = s.attempt("Failed to retrieve the role list", lambda: client.get(_LIST)) or []
+    rows = s.list_rows(parsed, "role", _LIST)
     shown = "".join(_pretty(row, meta=parsed["meta"], indent="   ") for row in rows)
-    return s.show(parsed, [s.in_order(row, _FIELDS) for row in rows], shown)
+    s.show(parsed, [s.in_order(row, _FIELDS) for row in rows], shown)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
-from proconsul.cli.client import Client
-from proconsul.cli.command import load_data, out
+from proconsul.cli.client import Client, Query
+from proconsul.cli.command import connect, load_data, out, wants_json
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util import defaults
@@ -18,7 +18,6 @@ from proconsul.util.goquote import go_quote
 
 AclRow = dict[str, Any]
 
-FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 _ID_LENGTH = 36
 
@@ -207,26 +206,34 @@ def merged_nodes(have: Sequence[AclRow] | None, more: Sequence[AclRow]) -> list[
     return list(rows.values())
 
 
-def delete(client: Client, noun: str, row_id: str) -> int:
+def list_rows(parsed: Parsed, noun: str, path: str, query: Query | None = None) -> list[AclRow]:
+    """Returns all rows of a kind. Raises CommandError."""
+    client = connect(parsed)
+    with error_prefix(f"Failed to retrieve the {noun} list"):
+        return client.get(path, query) or []
+
+
+def write(client: Client, path: str, row: AclRow, failure: str) -> AclRow:
+    """Writes a row and returns it as stored. The text of a CommandError begins with `failure`."""
+    with error_prefix(failure):
+        return dict(json.loads(client.put_json(path, row)))
+
+
+def delete(client: Client, noun: str, row_id: str) -> None:
     """Deletes a row of any kind. Raises CommandError."""
     shown = go_quote(row_id)
     path = f"/v1/acl/{noun.replace(' ', '-')}/{row_id}"
     attempt(f"Error deleting {noun} {shown}", lambda: client.delete(path))
     out(f"{noun.capitalize()} {shown} deleted successfully")
-    return 0
 
 
 # --- showing rows
 
 
-def show(parsed: Parsed, value: Any, pretty: str) -> int:
+def show(parsed: Parsed, value: Any, pretty: str) -> None:
     """Prints the value as JSON or `pretty`, as -format says. Empty text is not printed."""
-    if parsed["format"] not in ("pretty", "json"):
-        raise CommandError(f"Unknown format: {parsed['format']}")
-    text = as_json(value) if parsed["format"] == "json" else pretty
-    if text:
+    if text := as_json(value) if wants_json(parsed) else pretty:
         out(text)
-    return 0
 
 
 def as_json(value: Any) -> str:
@@ -268,24 +275,26 @@ def meta_lines(row: AclRow, width: int, indent: str = "", *, digest: bool = True
     return lines + indent + "Modify Index:".ljust(width) + f"{row['ModifyIndex']}\n"
 
 
-def link_lines(title: str, rows: Sequence[AclRow] | None, indent: str = "") -> str:
-    if not rows:
-        return ""
-    return f"{indent}{title}:\n" + "".join(
-        f"{indent}   {row['ID']} - {row['Name']}\n" for row in rows
+def grant_lines(row: AclRow, indent: str = "") -> str:
+    """Returns the lines of the policies, roles, and service and node identities of a token or role."""
+    sections = {
+        field: [f"{link['ID']} - {link['Name']}" for link in row.get(field) or ()]
+        for field in ("Policies", "Roles")
+    }
+    sections["Service Identities"] = [
+        f"{identity['ServiceName']} (Datacenters: {_datacenters(identity)})"
+        for identity in row.get("ServiceIdentities") or ()
+    ]
+    sections["Node Identities"] = [
+        f"{identity['NodeName']} (Datacenter: {identity['Datacenter']})"
+        for identity in row.get("NodeIdentities") or ()
+    ]
+    sections["Templated Policies"] = list(_template_lines(row))
+    return "".join(
+        f"{indent}{title}:\n" + "".join(f"{indent}   {line}\n" for line in lines)
+        for title, lines in sections.items()
+        if lines
     )
-
-
-def identity_lines(row: AclRow, indent: str = "") -> str:
-    """Returns the lines of service and node identities."""
-    text = service_lines("Service Identities", row, indent)
-    nodes = row.get("NodeIdentities")
-    if nodes:
-        text += f"{indent}Node Identities:\n" + "".join(
-            f"{indent}   {identity['NodeName']} (Datacenter: {identity['Datacenter']})\n"
-            for identity in nodes
-        )
-    return text + template_lines(row, indent)
 
 
 def template_name(variables: AclRow | None) -> str:
@@ -293,25 +302,16 @@ def template_name(variables: AclRow | None) -> str:
     return next((value for key, value in (variables or {}).items() if key.lower() == "name"), "")
 
 
-def template_lines(row: AclRow, indent: str = "") -> str:
-    text = ""
+def _template_lines(row: AclRow) -> Iterator[str]:
     for policy in row.get("TemplatedPolicies") or ():
-        text += f"{indent}   {policy['TemplateName']}\n"
+        yield policy["TemplateName"]
         if name := template_name(policy.get("TemplateVariables")):
-            text += f"{indent}      Name: {name}\n"
-        text += f"{indent}      Datacenters: {', '.join(policy.get('Datacenters') or ['all'])}\n"
-    return text and f"{indent}Templated Policies:\n{text}"
+            yield f"   Name: {name}"
+        yield f"   Datacenters: {_datacenters(policy)}"
 
 
-def service_lines(title: str, row: AclRow, indent: str = "") -> str:
-    rows = row.get("ServiceIdentities")
-    if not rows:
-        return ""
-    return f"{indent}{title}:\n" + "".join(
-        f"{indent}   {identity['ServiceName']} "
-        f"(Datacenters: {', '.join(identity.get('Datacenters') or ()) or 'all'})\n"
-        for identity in rows
-    )
+def _datacenters(row: AclRow) -> str:
+    return ", ".join(row.get("Datacenters") or ()) or "all"
 
 
 def go_time(text: str) -> str:

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_file
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, load_file
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
@@ -14,7 +14,7 @@ from proconsul.util.goquote import go_quote
 _PATH = "/v1/acl/templated-policy"
 VAR_FLAG = strings_flag("var", "A variable of the templated policy, as name:VALUE")
 _NAME = string_flag("name", "The name of the templated policy")
-_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_SHOWN = (FORMAT_FLAG, *NAMESPACED_FLAGS)
 
 
 def flags(prefix: str = "", purpose: str = "to use") -> tuple[Flag, Flag]:
@@ -97,18 +97,18 @@ def _read_file(path: str) -> list[tuple[str, Any]]:
 
 
 @command(*_SHOWN)
-def list_all(parsed: Parsed) -> int:
+def list_all(parsed: Parsed) -> None:
     """Lists the names of the templated policies.
 
     $ proconsul acl templated-policy list
     """
     with error_prefix("Failed to retrieve the templated policies list"):
         rows = connect(parsed).get("/v1/acl/templated-policies")
-    return s.show(parsed, rows, "\n".join(sorted(rows)))
+    s.show(parsed, rows, "\n".join(sorted(rows)))
 
 
 @command(_NAME, bool_flag("meta", "Show the schema and the rules"), *_SHOWN)
-def read(parsed: Parsed) -> int:
+def read(parsed: Parsed) -> None:
     """Shows the purpose and the variables of a templated policy.
 
     $ proconsul acl templated-policy read -name builtin/dns -meta
@@ -122,11 +122,11 @@ def read(parsed: Parsed) -> int:
     text += f"Input variables: {'name' if row['Schema'] else 'None'}\n"
     if parsed["meta"]:
         text += f"Schema:\n{row['Schema']}\nRaw Template:\n{row['Template'].strip()}\n"
-    return s.show(parsed, row, text)
+    s.show(parsed, row, text)
 
 
 @command(_NAME, VAR_FLAG, string_flag("file", "A file with one templated policy"), *_SHOWN)
-def preview(parsed: Parsed) -> int:
+def preview(parsed: Parsed) -> None:
     """Shows the rules of a templated policy with these variables.
 
     $ proconsul acl templated-policy preview -name builtin/service -var name:web
@@ -137,4 +137,4 @@ def preview(parsed: Parsed) -> int:
     body = json.dumps(found[0]["TemplateVariables"] or {}).encode()
     with error_prefix("Failed to generate the templated policy preview"):
         row = json.loads(connect(parsed).post(f"{_PATH}/preview/{found[0]['TemplateName']}", body))
-    return s.show(parsed, row, f"{s.named_lines(row, '')}Rules:\n{row['Rules'].strip()}")
+    s.show(parsed, row, f"{s.named_lines(row, '')}Rules:\n{row['Rules'].strip()}")

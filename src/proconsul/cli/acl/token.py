@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-import json
-from functools import partial
-
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import templated_policy
-from proconsul.cli.command import API_FLAGS, NAMESPACED_FLAGS, command, connect, load_file
+from proconsul.cli.command import (
+    API_FLAGS,
+    FORMAT_FLAG,
+    NAMESPACED_FLAGS,
+    command,
+    connect,
+    load_file,
+)
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goduration import parse_duration_ns
@@ -38,7 +42,7 @@ _ID = (
     string_flag("id", "The old name of -accessor-id"),
 )
 _DESCRIPTION = string_flag("description", "A description of the token")
-_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_SHOWN = (FORMAT_FLAG, *NAMESPACED_FLAGS)
 _META = s.meta_flag("token")
 
 
@@ -63,29 +67,20 @@ def _head(row: s.AclRow) -> str:
     return text
 
 
-def pretty(row: s.AclRow, *, meta: bool) -> str:
-    text = _head(row)
-    if meta:
-        text += s.meta_lines(row, 18)
-    text += s.link_lines("Policies", row.get("Policies"))
-    text += s.link_lines("Roles", row.get("Roles"))
-    text += s.identity_lines(row)
+def _meta(parsed: Parsed, row: s.AclRow) -> str:
+    return s.meta_lines(row, 18) if parsed.given.get("meta") else ""
+
+
+def _pretty_stub(parsed: Parsed, row: s.AclRow) -> str:
+    legacy = f"Legacy:           {str(row['Legacy']).lower()}\n"
+    return _head(row) + legacy + _meta(parsed, row) + s.grant_lines(row)
+
+
+def _show(parsed: Parsed, row: s.AclRow) -> None:
+    text = _head(row) + _meta(parsed, row) + s.grant_lines(row)
     if row.get("Rules"):
         text += f"Rules:\n{row['Rules']}\n"
-    return text
-
-
-def _pretty_stub(row: s.AclRow, *, meta: bool) -> str:
-    text = _head(row) + f"Legacy:           {str(row['Legacy']).lower()}\n"
-    if meta:
-        text += s.meta_lines(row, 18)
-    text += s.link_lines("Policies", row.get("Policies"))
-    text += s.link_lines("Roles", row.get("Roles"))
-    return text + s.identity_lines(row)
-
-
-def _show(parsed: Parsed, row: s.AclRow, *, meta: bool) -> int:
-    return s.show(parsed, s.in_order(row, _FIELDS), pretty(row, meta=meta))
+    s.show(parsed, s.in_order(row, _FIELDS), text)
 
 
 @command(
@@ -106,7 +101,7 @@ def _show(parsed: Parsed, row: s.AclRow, *, meta: bool) -> int:
     *s.link_flags("token", roles=True),
     *_SHOWN,
 )
-def create(parsed: Parsed) -> int:
+def create(parsed: Parsed) -> None:
     """Creates a token. What it may do comes from the policies, roles and identities
     that it is linked to. Programs use its SecretID, `acl` commands its AccessorID.
 
@@ -136,8 +131,7 @@ def create(parsed: Parsed) -> int:
     token["Policies"] = s.links(client, parsed, "policy")
     token["Roles"] = s.links(client, parsed, "role")
     templated_policy.attach(token, templated)
-    row = json.loads(s.attempt("Failed to create new token", lambda: client.put_json(_PATH, token)))
-    return _show(parsed, row, meta=parsed["meta"])
+    _show(parsed, s.write(client, _PATH, token, "Failed to create new token"))
 
 
 def _found(parsed: Parsed) -> str:
@@ -154,7 +148,7 @@ def _found(parsed: Parsed) -> str:
     *_SHOWN,
     usage="[options] -id TOKENID",
 )
-def read(parsed: Parsed) -> int:
+def read(parsed: Parsed) -> None:
     """Shows a token by its AccessorID, of which the beginning is enough, or the token
     that the command itself uses.
 
@@ -163,7 +157,8 @@ def read(parsed: Parsed) -> int:
     """
     client = connect(parsed)
     if parsed["expanded"]:
-        return _read_expanded(parsed)
+        _read_expanded(parsed)
+        return
     if parsed["self"]:
         row = s.attempt("Error reading token", lambda: client.get(f"{_PATH}/self"))
     elif not parsed["id"]:
@@ -172,10 +167,10 @@ def read(parsed: Parsed) -> int:
         accessor = _found(parsed)
         what = f"Error reading token {go_quote(accessor)}"
         row = s.attempt(what, lambda: client.get(f"{_PATH}/{accessor}"))
-    return _show(parsed, row, meta=parsed["meta"])
+    _show(parsed, row)
 
 
-def _read_expanded(parsed: Parsed) -> int:
+def _read_expanded(parsed: Parsed) -> None:
     from proconsul.cli.acl.expanded import expanded_lines
 
     if parsed["self"] or not parsed["id"]:
@@ -184,8 +179,7 @@ def _read_expanded(parsed: Parsed) -> int:
     row = s.attempt("Error reading token", lambda: connect(parsed).get(path, {"expanded": "true"}))
     if "ExpandedPolicies" not in row:
         raise CommandError("This agent is too old for -expanded: read the token without it")
-    meta = s.meta_lines(row, 18) if parsed["meta"] else ""
-    return s.show(parsed, row, _head(row) + meta + expanded_lines(row))
+    s.show(parsed, row, _head(row) + _meta(parsed, row) + expanded_lines(row))
 
 
 def _merges(parsed: Parsed, field: str) -> bool:
@@ -229,7 +223,7 @@ def _merges(parsed: Parsed, field: str) -> bool:
     *s.link_flags("token", roles=True),
     *_SHOWN,
 )
-def update(parsed: Parsed) -> int:
+def update(parsed: Parsed) -> None:
     """Changes a token. Policies, roles and identities that are given replace those of
     the same kind, and the -append options add to them.
 
@@ -262,38 +256,35 @@ def update(parsed: Parsed) -> int:
         "Roles": s.merged_links(old["Roles"], s.links(client, parsed, "role")),
     }
     templated_policy.attach(token, templated_policy.updated(parsed, token))
-    what = f"Failed to update token {accessor}"
-    row = json.loads(s.attempt(what, lambda: client.put_json(path, token)))
-    return _show(parsed, row, meta=parsed["meta"])
+    _show(parsed, s.write(client, path, token, f"Failed to update token {accessor}"))
 
 
 @command(*_ID, *NAMESPACED_FLAGS, usage="[options] -id TOKEN")
-def delete(parsed: Parsed) -> int:
+def delete(parsed: Parsed) -> None:
     """Deletes a token by its AccessorID, of which the beginning is enough.
 
     $ proconsul acl token delete -id 986193
     """
     if not parsed["id"]:
         raise CommandError("Must specify the -id parameter")
-    return s.delete(connect(parsed), "token", _found(parsed))
+    s.delete(connect(parsed), "token", _found(parsed))
 
 
 @command(_META, *_SHOWN)
-def list_all(parsed: Parsed) -> int:
+def list_all(parsed: Parsed) -> None:
     """Lists the tokens. Their secrets are hidden unless you have acl = "write".
 
     $ proconsul acl token list
     $ proconsul acl token list -format json
     """
-    client = connect(parsed)
-    rows = s.attempt("Failed to retrieve the token list", lambda: client.get("/v1/acl/tokens"))
-    rows = [{"Legacy": False, **row} for row in rows or ()]
-    shown = "\n".join(_pretty_stub(row, meta=parsed["meta"]) for row in rows)
-    return s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
+    rows = s.list_rows(parsed, "token", "/v1/acl/tokens")
+    rows = [{"Legacy": False, **row} for row in rows]
+    shown = "\n".join(_pretty_stub(parsed, row) for row in rows)
+    s.show(parsed, [s.in_order(row, _STUB_FIELDS) for row in rows], shown)
 
 
 @command(*_ID, _DESCRIPTION, *_SHOWN)
-def clone(parsed: Parsed) -> int:
+def clone(parsed: Parsed) -> None:
     """Creates a token with new IDs that may do the same as another one.
 
     $ proconsul acl token clone -id 986193 -description "Second web server"
@@ -302,12 +293,11 @@ def clone(parsed: Parsed) -> int:
         raise CommandError("Cannot update a token without specifying the -id parameter")
     client, accessor = connect(parsed), _found(parsed)
     body = {"Description": parsed["description"]}
-    send = partial(client.put_json, f"{_PATH}/{accessor}/clone", body)
-    return _show(parsed, json.loads(s.attempt("Error cloning token", send)), meta=False)
+    _show(parsed, s.write(client, f"{_PATH}/{accessor}/clone", body, "Error cloning token"))
 
 
-@command(s.FORMAT_FLAG, *API_FLAGS, usage="[options] [FILE]")
-def bootstrap(parsed: Parsed) -> int:
+@command(FORMAT_FLAG, *API_FLAGS, usage="[options] [FILE]")
+def bootstrap(parsed: Parsed) -> None:
     """Creates the first token of a new ACL system. It may do everything. This works
     only once: keep the SecretID that it prints.
 
@@ -329,7 +319,6 @@ def bootstrap(parsed: Parsed) -> int:
     body = {}
     if parsed.args:
         body["BootstrapSecret"] = load_file(parsed.args[0]).strip()
-    send = partial(connect(parsed).put_json, "/v1/acl/bootstrap", body)
-    row = json.loads(s.attempt("Failed ACL bootstrapping", send))
+    row = s.write(connect(parsed), "/v1/acl/bootstrap", body, "Failed ACL bootstrapping")
     row.pop("ID", None)
-    return _show(parsed, row, meta=False)
+    _show(parsed, row)

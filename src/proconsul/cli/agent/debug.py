@@ -10,7 +10,6 @@ import math
 import os
 import shutil
 import subprocess
-import sys
 import tarfile
 import threading
 import time
@@ -290,6 +289,4 @@ def run(parsed: Parsed) -> int:
     capture = _Capture(connect(parsed), parsed)
     with error_prefix("==> Capture validation failed"):
         version = capture.prepare()
-    status = capture.run(version)
-    sys.stdout.flush()
-    return status
+    return capture.run(version)

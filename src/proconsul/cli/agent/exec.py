@@ -84,8 +84,8 @@ class _Job:
     def _upload(self) -> None:
         key = f"{self._directory}/job"
         with error_prefix("Failed to create job file"):
-            response = self._client.put(
-                f"/v1/kv/{key}", json.dumps(self._spec).encode(), {"acquire": self._session}
+            response = self._client.put_json(
+                f"/v1/kv/{key}", self._spec, {"acquire": self._session}
             )
         if b"true" not in response:
             raise CommandError(f"Failed to create job file: failed to acquire key {key}")
@@ -93,7 +93,7 @@ class _Job:
     def _fire(self, filters: dict[str, str]) -> str:
         payload = {"Prefix": self._parsed["prefix"], "Session": self._session}
         with error_prefix("Failed to fire event"):
-            fired = self._client.put("/v1/event/fire/_rexec", json.dumps(payload).encode(), filters)
+            fired = self._client.put_json("/v1/event/fire/_rexec", payload, filters)
         return str(json.loads(fired)["ID"])
 
     def _clean(self) -> None:
@@ -119,11 +119,9 @@ class _Job:
             match kind:
                 case "ack":
                     acks += 1
-                    if self._parsed["verbose"]:
-                        out(_targeted(node, "acknowledged", arrow=True))
+                    self.say(_targeted(node, "acknowledged", arrow=True))
                 case "heartbeat":
-                    if self._parsed["verbose"]:
-                        out(_targeted(node, "heartbeat received", arrow=True))
+                    self.say(_targeted(node, "heartbeat received", arrow=True))
                 case "output":
                     out(_targeted(node, content.decode("utf-8", "replace"), arrow=False))
                 case "exit":

@@ -49,9 +49,7 @@ def run(parsed: Parsed) -> int:
         members = connect(parsed).get("/v1/agent/members", query) or []
     for member in members:
         tags = member["Tags"]
-        tags.setdefault("segment", "")
-        if not tags["segment"]:
-            tags["segment"] = "<default>"
+        tags["segment"] = tags.get("segment") or "<default>"
         if parsed["segment"] == _ALL_SEGMENTS and tags.get("role") == "consul":
             tags["segment"] = "<all>"
     members = [m for m in members if pattern.search(_status(m))]

@@ -12,7 +12,7 @@ from proconsul.config.goflags import Parsed, bool_flag
     *CLIENT_FLAGS,
     usage="[options] address ...",
 )
-def join(parsed: Parsed) -> int:
+def join(parsed: Parsed) -> None:
     """Makes a running agent join the cluster that one of the addresses belongs to. To
     join at every start, set retry_join in the configuration.
 
@@ -29,10 +29,8 @@ def join(parsed: Parsed) -> int:
         except CommandError as error:
             err(f"Error joining address '{address}': {error}")
     if not joined:
-        err("Failed to join any nodes.")
-        return 1
+        raise CommandError("Failed to join any nodes.")
     out(f"Successfully joined cluster by contacting {joined} nodes.")
-    return 0
 
 
 @command(*CLIENT_FLAGS)

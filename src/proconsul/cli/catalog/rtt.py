@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from proconsul.cli.client import Client
@@ -47,7 +48,7 @@ def run(parsed: Parsed) -> None:
             raise CommandError(f"Could not find a coordinate for node {go_quote(node)}")
     source = "WAN" if wan else "LAN"
     out(
-        f"Estimated {nodes[0]} <-> {nodes[1]} rtt: {_distance_ms(*pair):.3f} ms "
+        f"Estimated {nodes[0]} <-> {nodes[1]} rtt: {_distance_ms(filter(None, pair)):.3f} ms "
         f"(using {source} coordinates)"
     )
 
@@ -81,14 +82,11 @@ def _lan(client: Client, nodes: list[str]) -> Pair:
     return first.get(segment), second.get(segment)
 
 
-def _distance_ms(first: dict[str, Any] | None, second: dict[str, Any] | None) -> float:
+def _distance_ms(views: Iterable[dict[str, Any]]) -> float:
     from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 
-    def position(view: dict[str, Any] | None) -> VivaldiCoordinate:
-        view = view or {}
-        return VivaldiCoordinate(
-            tuple(view["Vec"]), view["Error"], view["Adjustment"], view["Height"]
-        )
-
-    seconds = position(first).distance_to(position(second))
-    return int(seconds * 1e9) / 1e6  # like Go, which has whole nanoseconds
+    first, second = (
+        VivaldiCoordinate(tuple(view["Vec"]), view["Error"], view["Adjustment"], view["Height"])
+        for view in views
+    )
+    return int(first.distance_to(second) * 1e9) / 1e6  # like Go, which has whole nanoseconds

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -49,12 +50,7 @@ def export(parsed: Parsed) -> None:
     ]
     # Consul indents with tabs, and msgspec cannot. Line breaks occur only between JSON tokens.
     text = msgspec.json.format(to_json([msgspec.to_builtins(e) for e in entries]), indent=1)
-    out("\n".join(_tabbed(line) for line in text.decode().split("\n")))
-
-
-def _tabbed(line: str) -> str:
-    bare = line.lstrip(" ")
-    return "\t" * (len(line) - len(bare)) + bare
+    out(re.sub(r"(?m)^ +", lambda indent: "\t" * len(indent[0]), text.decode()))
 
 
 def _data(parsed: Parsed) -> bytes:

@@ -134,16 +134,12 @@ def get_config(parsed: Parsed) -> None:
     $ proconsul operator autopilot get-config
     """
     config = _config(connect(parsed))
-    out(f"CleanupDeadServers = {_go(config['CleanupDeadServers'])}")
+    out(f"CleanupDeadServers = {json.dumps(config['CleanupDeadServers'])}")
     for name in ("LastContactThreshold", "MaxTrailingLogs", "MinQuorum", "ServerStabilizationTime"):
         out(f"{name} = {config[name]}")
     out(f"RedundancyZoneTag = {go_quote(config['RedundancyZoneTag'])}")
-    out(f"DisableUpgradeMigration = {_go(config['DisableUpgradeMigration'])}")
+    out(f"DisableUpgradeMigration = {json.dumps(config['DisableUpgradeMigration'])}")
     out(f"UpgradeVersionTag = {go_quote(config['UpgradeVersionTag'])}")
-
-
-def _go(value: bool) -> str:
-    return "true" if value else "false"
 
 
 _SETTINGS = {
@@ -191,7 +187,7 @@ def set_config(parsed: Parsed) -> int:
     config.update({_SETTINGS[f]: v for f, v in parsed.given.items() if f in _SETTINGS})
     with error_prefix("Error setting Autopilot configuration"):
         cas = {"cas": str(config["ModifyIndex"])}
-        response = client.put(_AUTOPILOT, json.dumps(config).encode(), cas)
+        response = client.put_json(_AUTOPILOT, config, cas)
     if b"true" in response:
         out("Configuration updated!")
         return 0

@@ -54,12 +54,8 @@ def _replace_invalid(value: object) -> object:
     if isinstance(value, (list, tuple)):
         return [_replace_invalid(item) for item in value]
     if isinstance(value, msgspec.Struct):
-        return {
-            shown: _replace_invalid(getattr(value, name))
-            for name, shown in zip(
-                value.__struct_fields__, value.__struct_encode_fields__, strict=True
-            )
-        }
+        fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
+        return {name: _replace_invalid(item) for name, item in fields if item is not msgspec.UNSET}
     return value
 
 

@@ -124,12 +124,10 @@ class Lookups:
             connect=lookup.connect,
             ingress=lookup.ingress,
             with_failover=lookup.may_fail_over or msgspec.UNSET,
-            datacenter=lookup.datacenter,
             service_name=lookup.service,
             service_tags=[lookup.tag],
             tag_filter=bool(lookup.tag),
-            token=self._token,
-            allow_stale=settings.options.allow_stale,
+            **self._options(lookup.datacenter),
             max_age_ns=int(settings.options.cache_max_age_s * 1e9),
         )
         last = None if needs_server else await self._during_outage(request)
@@ -152,12 +150,7 @@ class Lookups:
 
     async def node(self, lookup: NodeLookup) -> c.Node | None:
         """Returns a node by name. Raises `ProconsulError`, `TimeoutError`."""
-        request = o.NodeSpecificRequest(
-            datacenter=lookup.datacenter,
-            node=lookup.node,
-            token=self._token,
-            allow_stale=self._settings.options.allow_stale,
-        )
+        request = o.NodeSpecificRequest(node=lookup.node, **self._options(lookup.datacenter))
         out: c.IndexedNodeServices = await self._fresh(NODE_SERVICES, request)
         return out.node_services.node if out.node_services is not None else None
 
@@ -170,10 +163,8 @@ class Lookups:
         out: PreparedQueryExecuteResponse = await self._fresh(
             PREPARED_QUERY,
             PreparedQueryExecuteRequest(
-                datacenter=lookup.datacenter,
                 query_id_or_name=lookup.query,
-                token=self._token,
-                allow_stale=settings.options.allow_stale,
+                **self._options(lookup.datacenter),
                 max_age_ns=int(settings.options.cache_max_age_s * 1e9),
                 source=o.QuerySource(ip=source_ip),
                 agent=o.QuerySource(datacenter=settings.datacenter, node=settings.node_name),
@@ -183,30 +174,26 @@ class Lookups:
 
     async def virtual_ip(self, service: str) -> str:
         """Returns the virtual IP of a service, or "". Raises like `node`."""
-        request = o.ServiceSpecificRequest(
-            datacenter=self._settings.datacenter,
-            service_name=service,
-            token=self._token,
-            allow_stale=self._settings.options.allow_stale,
-        )
+        request = o.ServiceSpecificRequest(service_name=service, **self._options())
         return await self._call(methods.CATALOG_VIRTUAL_IP, request)
 
     async def nodes(self, datacenter: str = "") -> c.IndexedNodes:
         """Returns all nodes of a datacenter, by default this one. Raises like `node`."""
-        return await self._call(methods.CATALOG_LIST_NODES, self._all_of(datacenter))
+        request = o.DCSpecificRequest(**self._options(datacenter))
+        return await self._call(methods.CATALOG_LIST_NODES, request)
 
     async def queries(self, datacenter: str) -> IndexedPreparedQueries:
         """Returns all prepared queries that the token may read. Raises like `node`."""
-        request = self._all_of(datacenter)
+        request = o.DCSpecificRequest(**self._options(datacenter))
         return await self._call(methods.PREPARED_QUERY_LIST, request)
 
-    def _all_of(self, datacenter: str) -> o.DCSpecificRequest:
-        settings = self._settings
-        return o.DCSpecificRequest(
-            datacenter=datacenter or settings.datacenter,
-            token=self._token,
-            allow_stale=settings.options.allow_stale,
-        )
+    def _options(self, datacenter: str = "") -> dict[str, Any]:
+        """Returns the fields that all requests have. The default datacenter is this one."""
+        return {
+            "datacenter": datacenter or self._settings.datacenter,
+            "token": self._token,
+            "allow_stale": self._settings.options.allow_stale,
+        }
 
     async def has_datacenter(self, name: str) -> bool:
         """Returns True if a datacenter is known. The name may be in any case. Raises like `node`."""
@@ -218,13 +205,7 @@ class Lookups:
 
     async def service_at(self, address: str) -> list[c.ServiceNode]:
         """Returns the instances that have this address themselves. Raises like `node`."""
-        settings = self._settings
-        request = o.ServiceSpecificRequest(
-            datacenter=settings.datacenter,
-            service_address=address,
-            token=self._token,
-            allow_stale=settings.options.allow_stale,
-        )
+        request = o.ServiceSpecificRequest(service_address=address, **self._options())
         out = await self._call(methods.CATALOG_SERVICE_NODES, request)
         return [row for row in out.service_nodes or () if row.service_address == address]
 

@@ -8,16 +8,19 @@ import os
 import platform
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import partial
+from collections.abc import AsyncIterator
 from typing import Any
 
 from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
 from proconsul.domain.base import GoStruct, Int64
-from proconsul.domain.errors import DomainError, MissingPermissionError
+from proconsul.domain.errors import DomainError
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi, complete
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    bad_request,
+    refused,
+)
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head, text_response
@@ -53,8 +56,7 @@ async def self_(api: HttpApi, req: ApiRequest) -> Response:
 
 async def version(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/version: the version of Consul whose API this is, as in `/v1/agent/self`."""
-    if not await _reads_agent(api, req):
-        raise MissingPermissionError("agent:read", api.config.node_name)
+    await _require_agent_read(api, req)
     view = {"SHA": "", "BuildDate": BUILD_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
     return api.json(req, view | {"ProconsulVersion": VERSION})
 
@@ -79,8 +81,7 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
 
 async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/metrics"""
-    if not await _reads_agent(api, req):
-        raise MissingPermissionError("agent:read", api.config.node_name)
+    await _require_agent_read(api, req)
     if not _wants_prometheus(req):
         return _summary(api, req)
     if api.config.telemetry.prometheus_retention_time_s <= 0:
@@ -101,20 +102,22 @@ async def metrics_stream(api: HttpApi, req: ApiRequest) -> Response:
 
     async def summaries() -> AsyncIterator[bytes]:
         try:
-            while await _reads_agent(api, req):
+            while True:
+                await _require_agent_read(api, req)
                 response = await complete(_summary(api, req))
                 yield b"".join((response.body, *(response.chunks or ()), b"\n"))
                 await asyncio.sleep(INTERVAL_S)
-        except ProconsulError:  # the token was deleted, or the agent is too busy
+        except (
+            ProconsulError
+        ):  # the token was deleted or may no longer read, or the agent is too busy
             return
 
-    if not await _reads_agent(api, req):
-        raise MissingPermissionError("agent:read", api.config.node_name)
+    await _require_agent_read(api, req)
     return Response(200, head=JSON_HEAD, stream=summaries())
 
 
-async def _reads_agent(api: HttpApi, req: ApiRequest) -> bool:
-    return (await api.agent.access.authorizer(api.token(req))).agent_read(api.config.node_name)
+async def _require_agent_read(api: HttpApi, req: ApiRequest) -> None:
+    (await api.agent.access.authorizer(api.token(req))).require("agent:read", api.config.node_name)
 
 
 def _wants_prometheus(req: ApiRequest) -> bool:
@@ -218,29 +221,23 @@ async def monitor(api: HttpApi, req: ApiRequest) -> Response:
 
     The stream ends when the client disconnects or its token may no longer read the log.
     """
-    permitted = partial(_reads_agent, api, req)
-    if not await permitted():
-        raise MissingPermissionError("agent:read", api.config.node_name)
+    await _require_agent_read(api, req)
     level = req.first("loglevel") or "INFO"
     if not is_level(level):
-        raise bad_request(f"Bad request: Unknown log level: {level}")
-    lines = _lines(level, permitted, as_json=req.has("logjson"))
-    return Response(200, stream=lines)
+        raise refused(f"Unknown log level: {level}")
+    return Response(200, stream=_lines(api, req, level))
 
 
-async def _lines(
-    level: str, permitted: Callable[[], Awaitable[bool]], *, as_json: bool
-) -> AsyncIterator[bytes]:
+async def _lines(api: HttpApi, req: ApiRequest, level: str) -> AsyncIterator[bytes]:
     loop, more = asyncio.get_running_loop(), asyncio.Event()
-    source = Monitor(level, as_json=as_json, wake=lambda: _on(loop, more))
+    source = Monitor(level, as_json=req.has("logjson"), wake=lambda: _on(loop, more))
     try:
         while True:
             await more.wait()
             more.clear()
             try:
-                if not await permitted():
-                    return
-            except DomainError:  # the token was deleted
+                await _require_agent_read(api, req)
+            except DomainError:  # the token was deleted or may no longer read
                 return
             yield source.take().encode("utf-8", "replace")
     finally:

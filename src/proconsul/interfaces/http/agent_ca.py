@@ -7,7 +7,7 @@ import msgspec
 from proconsul.domain.enrolment.agent_ca import RevokeRequest, RotateRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -23,7 +23,7 @@ async def rotate(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/operator/agent-ca/rotate with `?replaces`, and with names in `?skip`, separated by commas"""
     skip = tuple(filter(None, req.first("skip").split(",")))
     if not req.first("replaces") and not skip:
-        raise bad_request("Bad request: Must specify ?replaces with the ID of the root, or ?skip")
+        raise refused("Must specify ?replaces with the ID of the root, or ?skip")
     request = RotateRequest(replaces=req.first("replaces"), skip=skip, **api.write_options(req))
     return api.json(req, await api.agent.rpc(methods.AGENT_CA_ROTATE, request))
 

@@ -22,12 +22,16 @@ from proconsul.domain.catalog.definitions import (
 from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.golang.parse import parse_json
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    bad_request,
+    decode_errors,
+)
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
@@ -102,14 +106,9 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
 
 async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/register"""
-    try:
+    with decode_errors("Request decode failed"):
         definition = await api.decode(_definition, req.request.body)
-    except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {error}") from None
-    replace = req.has("replace-existing-checks") and req.first("replace-existing-checks") in {
-        "",
-        "true",
-    }
+    replace = req.params.get("replace-existing-checks", ["false"])[0] in {"", "true"}
     api.on_definition(definition)
     await api.agent.guarded.add_service(
         definition, replace_existing_checks=replace, token=api.token(req)
@@ -138,9 +137,7 @@ async def deregister_service(api: HttpApi, req: ApiRequest) -> Response:
 
 async def service_maintenance(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/maintenance/:id"""
-    if not req.rest:
-        raise bad_request("Missing service ID")
-    await set_maintenance(api, req, req.rest)
+    await set_maintenance(api, req, req.required_rest("Missing service ID"))
     return Response()
 
 

@@ -18,7 +18,6 @@ from proconsul.domain.catalog.types import (
     RegisterRequest,
 )
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.mesh.gateways import IndexedGatewayServices
 from proconsul.domain.options import (
     DatacentersRequest,
@@ -27,7 +26,7 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest
@@ -66,10 +65,8 @@ async def _write(api: HttpApi, req: ApiRequest, method: Method, type_: type[Any]
 
 async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
     """Decodes the request's body into a struct. Raises `HttpError` 400 with Consul's text."""
-    try:
+    with decode_errors("Request decode failed"):
         return await api.decode(partial(decode_json, type_=type_), req.request.body)
-    except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {error}") from None
 
 
 def count(api: HttpApi, method: Method, kind: str = "api") -> None:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
-from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
+from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
@@ -19,7 +19,11 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    bad_request,
+    decode_errors,
+)
 from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -35,10 +39,8 @@ from proconsul.util.goquote import go_quote
 
 async def apply(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/config"""
-    try:
+    with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
         entry = await api.decode(_entry, req.request.body)
-    except (GoDecodeError, ConfigEntryError, WeakDecodeError) as error:
-        raise bad_request(f"Bad request: Request decoding failed: {error}") from None
     op = c.UPSERT
     if req.first("cas"):
         op, entry = c.UPSERT_CAS, replace(entry, modify_index=req.uint64("cas"))

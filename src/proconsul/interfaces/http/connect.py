@@ -19,7 +19,7 @@ from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request, decode_errors
+from proconsul.interfaces.http.errors import decode_errors, refused, refusing
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.mesh.connect import AuthorizeRequestError
@@ -63,12 +63,10 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/agent/connect/authorize: may the owner of this certificate connect to `Target`?"""
     request = await api.decode(partial(_decode, ConnectAuthorizeRequest), req.request.body)
-    try:
+    with refusing(AuthorizeRequestError):
         allowed, reason, meta = await api.agent.connect.authorize(
             request.target, request.client_cert_uri, api.token(req)
         )
-    except AuthorizeRequestError as error:
-        raise bad_request(f"Bad request: {error}") from error
     return api.json(
         req, {"Authorized": allowed, "Reason": reason}, _cached(hit=meta.hit, age_s=meta.age_s)
     )
@@ -98,9 +96,8 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
         await api.agent.rpc(methods.CONNECT_CA_CONFIGURATION_SET, request)
     except ProviderStateError as error:
         if error.is_bare:  # as in Consul
-            raise bad_request(
-                "Bad request: Provider State is read-only. It must be omitted or identical to the "
-                "current value"
+            raise refused(
+                "Provider State is read-only. It must be omitted or identical to the current value"
             ) from error
         raise
     return Response(200)

@@ -16,7 +16,10 @@ from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    refused,
+)
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
@@ -91,7 +94,7 @@ def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
     request = DCSpecificRequest(**query_options(req, api.config))
     pem = parse_bool(req.first("pem")) if req.first("pem") else False
     if pem is None:
-        raise bad_request("Bad request: The 'pem' query parameter must be a boolean value")
+        raise refused("The 'pem' query parameter must be a boolean value")
 
     def render(out: IndexedCARoots) -> Response:
         if not pem or not out.trust_domain:

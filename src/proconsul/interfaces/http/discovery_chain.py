@@ -17,7 +17,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
 )
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import bad_request, decode_errors, refused
 from proconsul.interfaces.http.json_body import Row
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -40,17 +40,15 @@ def read(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET and POST /v1/discovery-chain/:service"""
     options = query_options(req, api.config)
     if not req.rest:
-        raise bad_request("Bad request: Missing chain name")
+        raise refused("Missing chain name")
     if req.request.method == "POST":
         return _read_overridden(api, req, options)
     return _read(api, req, options)
 
 
 async def _read_overridden(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Response:
-    try:
+    with decode_errors("Bad request: Request decoding failed", WeakDecodeError):
         given = await api.decode(_overrides, req.request.body)
-    except (GoDecodeError, WeakDecodeError) as error:
-        raise bad_request(f"Bad request: Request decoding failed: {error}") from None
     if given.override_mesh_gateway.mode not in _GATEWAY_MODES:
         raise bad_request("Invalid OverrideMeshGateway.Mode parameter")
     overrides = {name: getattr(given, name) for name in _Overrides.__struct_fields__}

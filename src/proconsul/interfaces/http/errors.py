@@ -39,12 +39,27 @@ def bad_request(text: str) -> HttpError:
     return HttpError(400, text)
 
 
+def refused(text: str) -> HttpError:
+    """Returns a 400 with the prefix that Consul's ACL endpoints and its later handlers use."""
+    return bad_request(f"Bad request: {text}")
+
+
 @contextmanager
-def decode_errors(prefix: str) -> Iterator[None]:
-    """Turns a `GoDecodeError` into a 400. The `prefix` differs between Consul's handlers."""
+def refusing(caught: type[Exception]) -> Iterator[None]:
+    """Turns an error that the request has caused into a 400 with the prefix of `refused`."""
     try:
         yield
-    except GoDecodeError as error:
+    except caught as error:
+        raise refused(str(error)) from None
+
+
+@contextmanager
+def decode_errors(prefix: str, *others: type[Exception]) -> Iterator[None]:
+    """Turns a `GoDecodeError` and `others` into a 400. The `prefix` differs between Consul's handlers."""
+    caught: tuple[type[Exception], ...] = (GoDecodeError, *others)
+    try:
+        yield
+    except caught as error:
         raise bad_request(f"{prefix}: {error}") from None
 
 

@@ -14,7 +14,7 @@ from proconsul.domain.federation.states import (
 )
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -30,7 +30,7 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     the one that the response is about.
     """
     if not req.rest:
-        raise bad_request("Bad request: Missing datacenter name")
+        raise refused("Missing datacenter name")
     options = query_options(req, api.config)
     options["target_datacenter"] = options.pop("datacenter")
     request = FederationStateQuery(datacenter=req.rest, **options)
@@ -86,6 +86,5 @@ async def status(api: HttpApi, req: ApiRequest) -> Response:
 
 async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/operator/federation/follow-primary: accepts the cluster that now answers as the primary."""
-    datacenter = api.datacenter(req)
-    request = DCSpecificRequest(datacenter=datacenter, token=api.token(req))
+    request = DCSpecificRequest(**api.write_options(req))
     return api.json(req, {"Changed": await api.agent.rpc(methods.OPERATOR_FOLLOW_PRIMARY, request)})

@@ -20,7 +20,12 @@ from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQ
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    bad_request,
+    decode_errors,
+    refused,
+)
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -74,14 +79,14 @@ def _decode(body: bytes) -> ixn.Intention:
     if isinstance(value, dict):
         for key, item in value.items():
             if names_other_tenant(key, item):  # other errors of decoding are a 500 here
-                raise bad_request(f"Bad request: {key} - {explain_field(key)}")
+                raise refused(f"{key} - {explain_field(key)}")
         for key in [key for key in value if key.lower() in _NOT_SET]:
             if not isinstance(item := value.pop(key), str | None):
                 raise type_mismatch(item, _NOT_SET[key.lower()], "string")
     try:
         return ixn.without_later_fields(decode_struct(value, ixn.Intention))
     except ixn.InvalidIntentionError as error:
-        raise bad_request(f"Bad request: {error}") from None
+        raise refused(str(error)) from None
     except GoDecodeError as error:
         # Consul decodes through a struct without a name.
         raise GoDecodeError(str(error).replace("field Intention.", "field .")) from None
@@ -89,7 +94,7 @@ def _decode(body: bytes) -> ixn.Intention:
 
 async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> Any:
     if row.permissions and row.action:  # a server of Consul 1.8 would store the action alone
-        raise bad_request("Bad request: Action must be omitted if Permissions are specified")
+        raise refused("Action must be omitted if Permissions are specified")
     request = ixn.IntentionRequest(op=op, intention=row, **api.write_options(req))
     return await api.agent.rpc(methods.INTENTION_APPLY, request)
 
@@ -111,7 +116,7 @@ async def intention(api: HttpApi, req: ApiRequest) -> Response:
             raise
         raise HttpError(404, str(error)) from None
     except InvalidUuidError as error:
-        raise bad_request(f"Bad request: {error}") from None
+        raise refused(str(error)) from None
     if not out.intentions:
         raise HttpError(404)
     return api.json(req, view(out.intentions[0]))
@@ -125,7 +130,7 @@ async def exact(api: HttpApi, req: ApiRequest) -> Response:
     sides = []
     for side in ("source", "destination"):
         if not (name := req.first(side)):
-            raise bad_request(f"Bad request: required query parameter '{side}' not set")
+            raise refused(f"required query parameter '{side}' not set")
         sides.append(_match_entry(side, name))
     source, to = sides
     if req.request.method == "PUT":

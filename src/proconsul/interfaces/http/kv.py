@@ -53,34 +53,18 @@ class _Entry(msgspec.Struct, rename="pascal", gc=False):
     key: str
     flags: int
     value: bytes | None
+    session: str | msgspec.UnsetType
     create_index: int
     modify_index: int
 
 
-class _LockedEntry(msgspec.Struct, rename="pascal", gc=False):
-    lock_index: int
-    key: str
-    flags: int
-    value: bytes | None
-    session: str
-    create_index: int
-    modify_index: int
-
-
-def entry_view(row: DirEntry) -> _Entry | _LockedEntry:
+def entry_view(row: DirEntry) -> _Entry:
     """Returns the JSON form of an entry."""
     value = row.value or None  # Go's codec reads empty bytes as nil, and JSON shows that
-    if row.session:
-        return _LockedEntry(
-            row.lock_index,
-            row.key,
-            row.flags,
-            value,
-            row.session,
-            row.create_index,
-            row.modify_index,
-        )
-    return _Entry(row.lock_index, row.key, row.flags, value, row.create_index, row.modify_index)
+    session = row.session or msgspec.UNSET
+    return _Entry(
+        row.lock_index, row.key, row.flags, value, session, row.create_index, row.modify_index
+    )
 
 
 def kv(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -134,7 +118,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
             return api.json(req, Rows(out.entries, entry_view), head, cache=True)
 
         return api.query(methods.KVS_LIST, request, render_tree, heed_max_stale=False)
-    _require_key(req)
+    req.required_rest("Missing key name")
 
     def render(out: IndexedDirEntries) -> Response:
         head = api.meta(out)
@@ -164,7 +148,7 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
 
 
 def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
-    _require_key(req)
+    req.required_rest("Missing key name")
     if not api.config.disable_kv_key_validation and _is_misleading(req.rest):
         raise bad_request(
             'invalid key name: it has ".." as a segment, or begins or ends with a space. '
@@ -192,7 +176,7 @@ def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResu
     if req.has("recurse"):
         op = KV_DELETE_TREE
     else:
-        _require_key(req)
+        req.required_rest("Missing key name")
     if req.has("cas"):
         op, expected_index = KV_DELETE_CAS, req.uint64("cas")
     entry = DirEntry(key=req.rest, modify_index=expected_index)
@@ -203,11 +187,6 @@ async def _apply(api: HttpApi, req: ApiRequest, request: KVSRequest) -> Response
     done = await api.agent.rpc(methods.KVS_APPLY, request)
     conditional = request.op in {KV_CAS, KV_DELETE_CAS, KV_LOCK, KV_UNLOCK}
     return api.json(req, bool(done) or not conditional)
-
-
-def _require_key(req: ApiRequest) -> None:
-    if not req.rest:
-        raise bad_request("Missing key name")
 
 
 def _is_misleading(key: str) -> bool:

@@ -25,7 +25,11 @@ from proconsul.domain.operator.types import (
 )
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    decode_errors,
+    refused,
+)
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Request, Response
@@ -54,12 +58,12 @@ async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
     """DELETE /v1/operator/raft/peer with `?id` or `?address`"""
     by_id, by_address = req.has("id"), req.has("address")
     if not by_id and not by_address:
-        raise bad_request(
-            "Bad request: Must specify either ?id with the server's ID or ?address with IP:port "
+        raise refused(
+            "Must specify either ?id with the server's ID or ?address with IP:port "
             "of peer to remove"
         )
     if by_id and by_address:
-        raise bad_request("Bad request: Must specify only one of ?id or ?address")
+        raise refused("Must specify only one of ?id or ?address")
     request = RaftRemovePeerRequest(
         address=req.first("address"), id=req.first("id"), **api.write_options(req)
     )
@@ -113,7 +117,7 @@ async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
         try:
             index = req.uint64("cas")
         except HttpError as error:
-            raise bad_request(f"Bad request: Error parsing cas value: {error.text}") from None
+            raise refused(f"Error parsing cas value: {error.text}") from None
     request = AutopilotSetConfigRequest(
         config=replace(config, create_index=0, modify_index=index),
         cas=cas,

@@ -17,7 +17,11 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.operator.types import EventFireRequest, KeyringRequest, KeyringResponse
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    decode_errors,
+    refused,
+)
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
@@ -49,16 +53,13 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
     if raw := req.first("local-only"):
         given = parse_bool(raw)
         if given is None:
-            raise bad_request(
-                "Bad request: Error parsing local-only: strconv.ParseBool: parsing "
+            raise refused(
+                "Error parsing local-only: strconv.ParseBool: parsing "
                 f"{go_quote(raw)}: invalid syntax"
             )
         local_only = given
         if local_only and method != "GET":
-            raise bad_request(
-                "Bad request: Invalid use of local-only: local-only can only be set for list "
-                "requests"
-            )
+            raise refused("Invalid use of local-only: local-only can only be set for list requests")
     request = KeyringRequest(
         operation=_OPERATIONS[method],
         key=key,
@@ -75,14 +76,12 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
 
 def _relay_factor(raw: str) -> int:
     if not _DIGITS.fullmatch(raw):
-        raise bad_request(
-            "Bad request: Error parsing relay factor: strconv.Atoi: parsing "
-            f"{go_quote(raw)}: invalid syntax"
+        raise refused(
+            f"Error parsing relay factor: strconv.Atoi: parsing {go_quote(raw)}: invalid syntax"
         )
     if not 0 <= int(raw) <= RELAY_FACTOR_MAX:
-        raise bad_request(
-            "Bad request: Invalid relay-factor: Relay factor must be in range: "
-            f"[0, {RELAY_FACTOR_MAX}]"
+        raise refused(
+            f"Invalid relay-factor: Relay factor must be in range: [0, {RELAY_FACTOR_MAX}]"
         )
     return int(raw)
 
@@ -102,11 +101,9 @@ def _problems(rows: list[KeyringResponse]) -> str:
 
 async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/event/fire/:name"""
-    if not req.rest:
-        raise bad_request("Missing name")
     event = FiredEvent(
         id=str(uuid.uuid4()),
-        name=req.rest,
+        name=req.required_rest("Missing name"),
         node_filter=req.first("node"),
         service_filter=req.first("service"),
         tag_filter=req.first("tag"),

@@ -7,14 +7,13 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import QueryNotFoundError
-from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.domain.queries import types as q
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
-from proconsul.interfaces.http.errors import HttpError, decode_errors
+from proconsul.interfaces.http.catalog import decode_body
+from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
@@ -59,25 +58,19 @@ async def specific(api: HttpApi, req: ApiRequest) -> Response:
     op = q.UPDATE if method == "PUT" else q.DELETE
     query = q.PreparedQuery()
     if op == q.UPDATE and req.request.body:
-        query = await api.decode(_decode, req.request.body)
+        query = await decode_body(api, req, q.PreparedQuery)
     await _apply(api, req, op, replace(query, id=req.rest))
     return Response(200)
 
 
 async def _create(api: HttpApi, req: ApiRequest) -> Response:
-    return api.json(
-        req, {"ID": await _apply(api, req, q.CREATE, await api.decode(_decode, req.request.body))}
-    )
+    query = await decode_body(api, req, q.PreparedQuery)
+    return api.json(req, {"ID": await _apply(api, req, q.CREATE, query)})
 
 
 async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery) -> str:
     request = q.PreparedQueryRequest(op=op, query=query, **api.write_options(req))
     return await api.agent.rpc(methods.PREPARED_QUERY_APPLY, request)
-
-
-def _decode(body: bytes) -> q.PreparedQuery:
-    with decode_errors("Request decode failed"):
-        return decode_struct(parse_json(body), q.PreparedQuery)
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> Response:

@@ -42,13 +42,13 @@ async def promote(api: HttpApi, req: ApiRequest) -> Response:
 
 async def primary(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/federation/primary"""
-    request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
+    request = DCSpecificRequest(**api.write_options(req))
     return api.json(req, to_builtins(await api.agent.rpc(methods.FEDERATION_PRIMARY, request)))
 
 
 async def conflicts(api: HttpApi, req: ApiRequest) -> Response:
     """GET and DELETE /v1/operator/federation/conflicts"""
-    request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
+    request = DCSpecificRequest(**api.write_options(req))
     if req.request.method == "DELETE":
         return api.json(req, await api.agent.rpc(methods.FEDERATION_DISCARD_CONFLICTS, request))
     found = await api.agent.rpc(methods.FEDERATION_CONFLICTS, request)

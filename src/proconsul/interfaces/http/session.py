@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -65,7 +66,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, {"ID": await api.agent.rpc(methods.SESSION_APPLY, request)})
 
 
-async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) -> Session:
+async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, Any]) -> Session:
     """Assigns a session without a node to one of the datacenter's servers, without its checks.
 
     Every session needs a node of its datacenter. Here only the TTL tells if the owner is alive.
@@ -76,9 +77,7 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) ->
             f'A session in datacenter {where["datacenter"]!r} needs a "Node" that is registered '
             'there, or a "TTL" and no checks'
         )
-    query = ServiceSpecificRequest(
-        service_name=CONSUL_SERVICE, datacenter=where["datacenter"], token=where["token"]
-    )
+    query = ServiceSpecificRequest(service_name=CONSUL_SERVICE, **where)
     found = await api.agent.rpc(methods.HEALTH_SERVICE_NODES, query)
     healthy = [
         row.node.node

@@ -13,11 +13,10 @@ from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.error_decoder import AclRowMissingError
 from proconsul.domain.errors import AclDisabledError, AclNotFoundError, BootstrapClosedError
-from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError, translate
+from proconsul.interfaces.http.errors import HttpError, decode_errors, refused, refusing, translate
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -43,17 +42,10 @@ def with_acls(handler: AsyncHandler) -> AsyncHandler:
     return guarded
 
 
-def refused(text: str) -> HttpError:
-    """Returns a 400 with the prefix that Consul's ACL endpoints use."""
-    return HttpError(400, f"Bad request: {text}")
-
-
 async def decoded(api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, noun: str) -> R:
     """Decodes the body into a row, which errors call `noun`. Raises `HttpError`."""
-    try:
+    with decode_errors(f"Bad request: {noun} decoding failed"):
         return await api.decode(read, req.request.body)
-    except GoDecodeError as error:
-        raise refused(f"{noun} decoding failed: {error}") from None
 
 
 async def call_acl(
@@ -65,13 +57,6 @@ async def call_acl(
     except (ProconsulError, TimeoutError) as error:
         found = translate(error)
         raise HttpError(found.status, found.text, found.head + FAILED_QUERY_HEAD) from error
-
-
-def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
-    """Returns a token as JSON. A missing one gets 403 as in Consul, although its changelog says 404."""
-    if row is None:
-        raise HttpError(403, f"token does not exist: {AclNotFoundError.MESSAGE}", api.meta(out))
-    return api.json(req, json_view(row), api.meta(out))
 
 
 def not_found(noun: str, head: bytes = b"") -> HttpError:
@@ -198,16 +183,11 @@ async def roles(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, Rows(out.roles or (), json_view), api.meta(out))
 
 
-async def create_role(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/acl/role"""
-    return await _set_role(api, req, "")
-
-
 async def role(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/role/:id"""
     method, role_id = req.request.method, req.rest
     if method == "PUT":
-        return await _set_role(api, req, role_id)
+        return await set_role(api, req)
     if not role_id:
         raise refused("Missing role ID")
     if method == "DELETE":
@@ -231,11 +211,12 @@ async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response
     return api.json(req, json_view(out.role), api.meta(out))
 
 
-async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
+async def set_role(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/acl/role, with an ID for an update"""
     row = await decoded(api, bodies.read_role, req, "Role")
-    if row.id not in ("", role_id):
+    if row.id not in ("", req.rest):
         raise refused("Role ID in URL and payload do not match")
-    request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **acl_write_options(api, req))
+    request = r.ACLRoleSetRequest(role=replace(row, id=req.rest), **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
     require_templates_kept(row, stored, f"role {stored.id}")
     return api.json(req, json_view(stored))
@@ -249,11 +230,9 @@ async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
     (await api.agent.access.authorizer(api.token(req))).require("acl:read")
     from proconsul.domain.acl.translate import translate_legacy_rules
 
-    try:
+    with refusing(RulesError):
         rules = req.request.body.decode("utf-8", "replace")
         return text_response(200, await compute(translate_legacy_rules, rules))
-    except RulesError as error:
-        raise refused(str(error)) from None
 
 
 async def translate_token(api: HttpApi, req: ApiRequest) -> Response:

@@ -13,18 +13,17 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.api.json_decode import decode_json
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl.endpoints import call_acl
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
@@ -44,11 +43,7 @@ async def update(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _body(api: HttpApi, req: ApiRequest) -> ACL:
-    default = ACL(type=t.TYPE_CLIENT)
-    if not req.request.body:
-        return default
-    with decode_errors("Request decode failed"):
-        acl = await api.decode(partial(decode_json, type_=ACL), req.request.body)
+    acl = await decode_body(api, req, ACL) if req.request.body else ACL()
     return acl if acl.type else replace(acl, type=t.TYPE_CLIENT)
 
 
@@ -103,8 +98,6 @@ def _primary(api: HttpApi) -> dict[str, str]:
 
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/token/:kind"""
-    if not api.config.acl.enabled:
-        return text_response(401, AclDisabledError.MESSAGE)
     (await api.agent.access.authorizer(api.token(req))).require("agent:write", api.config.node_name)
     with decode_errors("Request decode failed"):
         read = partial(parse_fields, go_type="api.AgentToken", token="")

@@ -10,15 +10,9 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.api.json_decode import decode_json
 from proconsul.domain.codec.json_view import json_view
-from proconsul.interfaces.http.acl.endpoints import (
-    call_acl,
-    decoded,
-    delete_row,
-    not_found,
-    refused,
-)
+from proconsul.interfaces.http.acl.endpoints import call_acl, decoded, delete_row, not_found
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError, decode_errors
+from proconsul.interfaces.http.errors import HttpError, decode_errors, refused
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest

@@ -12,9 +12,8 @@ from proconsul.domain.acl.effective import effective_permissions
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
-from proconsul.interfaces.http.acl.endpoints import refused
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError
+from proconsul.interfaces.http.errors import HttpError, refused, refusing
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -36,12 +35,10 @@ async def permissions(api: HttpApi, req: ApiRequest) -> Response:
     policies = await _policies(api, token, options, is_own=not accessor)
     tried = ACLAuthorizationRequest(req.first("resource"), req.first("name"), req.first("access"))
     allows = api.config.acl.default_policy != "deny"
-    try:
+    with refusing(DomainError):
         rules, trial = await compute(
             partial(effective_permissions, policies, tried, default_allow=allows)
         )
-    except DomainError as error:
-        raise refused(str(error)) from None
     view = {
         "AccessorID": token.accessor_id,
         "Description": token.description,

@@ -9,8 +9,9 @@ from proconsul.domain.acl.templates import TEMPLATES, find_template, render_temp
 from proconsul.domain.api.json_decode import decode_json
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
-from proconsul.interfaces.http.acl.endpoints import decoded, refused
+from proconsul.interfaces.http.acl.endpoints import decoded
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import refusing
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 
@@ -24,10 +25,8 @@ async def templates(api: HttpApi, req: ApiRequest) -> Response:
 async def template(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/templated-policy/name/:name"""
     await _require_acl_read(api, req)
-    try:
+    with refusing(DomainError):
         return api.json(req, _view(req.rest))
-    except DomainError as error:
-        raise refused(str(error)) from None
 
 
 async def preview(api: HttpApi, req: ApiRequest) -> Response:
@@ -35,10 +34,8 @@ async def preview(api: HttpApi, req: ApiRequest) -> Response:
     await _require_acl_read(api, req)
     read = partial(decode_json, type_=t.ACLTemplateVariables)
     variables = await decoded(api, read, req, "Variables") if req.request.body else None
-    try:
+    with refusing(DomainError):
         policy = render_template(t.ACLTemplatedPolicy(req.rest, variables))
-    except DomainError as error:
-        raise refused(str(error)) from None
     return api.json(req, json_view(policy.hashed()))
 
 

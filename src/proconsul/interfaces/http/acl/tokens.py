@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -18,21 +17,25 @@ from proconsul.domain.acl.enforce import (
 from proconsul.domain.acl.identities import is_of_service
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import DomainError
-from proconsul.domain.golang.parse import GoDecodeError, parse_as
+from proconsul.domain.errors import AclNotFoundError, DomainError
+from proconsul.domain.golang.parse import parse_as
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.acl.endpoints import (
     acl_write_options,
     call_acl,
     decoded,
     delete_row,
-    found_or_403,
-    refused,
     require_templates_kept,
 )
 from proconsul.interfaces.http.acl.permissions import linked_rows
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import (
+    HttpError,
+    bad_request,
+    decode_errors,
+    refused,
+    refusing,
+)
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -85,29 +88,26 @@ async def token(api: HttpApi, req: ApiRequest) -> Response:
     if method == "DELETE":
         gone = r.ACLTokenDeleteRequest(token_id=accessor, **acl_write_options(api, req))
         return await delete_row(api, req, methods.ACL_TOKEN_DELETE, gone, "token")
-    if req.has("expanded"):
-        return await _read_expanded(api, req, accessor)
-    return await _read_token(api, req, token_id=accessor, token_id_type=t.ID_ACCESSOR)
+    return await _read_token(api, req, accessor, t.ID_ACCESSOR)
 
 
 async def own_token(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/token/self"""
-    return await _read_token(api, req, token_id=api.token(req), token_id_type=t.ID_SECRET)
+    return await _read_token(api, req, api.token(req), t.ID_SECRET)
 
 
-async def _read_token(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
-    request = r.ACLTokenGetRequest(**selector, **query_options(req, api.config))
-    out = await call_acl(api, methods.ACL_TOKEN_READ, request)
-    return found_or_403(api, req, out.token, out)
+async def _read_token(api: HttpApi, req: ApiRequest, token_id: str, id_type: str) -> Response:
+    """Returns a token as JSON. A missing one gets 403 as in Consul, although its changelog says 404.
 
-
-async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
-    """Returns a token with the policies and roles that it links, for clients since Consul 1.11."""
+    `?expanded` adds the policies and roles that it links, for clients since Consul 1.11.
+    """
     options = query_options(req, api.config)
-    request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
+    request = r.ACLTokenGetRequest(token_id=token_id, token_id_type=id_type, **options)
     out = await call_acl(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
-        return found_or_403(api, req, None, out)
+        raise HttpError(403, f"token does not exist: {AclNotFoundError.MESSAGE}", api.meta(out))
+    if id_type == t.ID_SECRET or not req.has("expanded"):
+        return api.json(req, json_view(out.token), api.meta(out))
     options |= {"min_query_index": 0}
     roles, policies = await linked_rows(partial(call_acl, api), out.token, options)
     view = json_view(out.token) | {
@@ -139,10 +139,8 @@ REQUESTS_MAX = 64
 
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """Answers for this datacenter itself and asks the servers of other datacenters for theirs."""
-    try:
+    with decode_errors("Bad request: Failed to decode request body"):
         requests = await api.decode(_requests, req.request.body)
-    except GoDecodeError as error:
-        raise refused(f"Failed to decode request body: {error}") from None
     datacenter = api.datacenter(req)
     found: list[ACLAuthorizationResponse] = []
     if requests and datacenter != api.config.datacenter:
@@ -153,10 +151,8 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
         found = response or []
     elif requests:
         authorizer = await api.agent.access.authorizer(api.token(req))
-        try:
+        with refusing(DomainError):
             found = authorize_all(authorizer, requests)
-        except DomainError as error:
-            raise refused(str(error)) from None
     return api.json(req, [json_view(result) for result in found])
 
 

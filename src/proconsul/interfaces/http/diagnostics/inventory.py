@@ -20,7 +20,7 @@ from proconsul.diagnostics.inventory.what_if import what_if as predict
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import refused, refusing
 from proconsul.interfaces.http.json_body import report_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -49,15 +49,11 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
         *(frozenset(req.params.get(key, ())) for key in ("datacenter", "server", "gateway"))
     )
     if not any(loss):
-        raise bad_request(
-            "Bad request: name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE"
-        )
+        raise refused("name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE")
     async with api.inventories.slot():
         inventory = await _inventory(api, req, authorizer, with_servers=True)
-        try:
+        with refusing(UnknownPartError):
             report = await compute(predict, inventory, loss)
-        except UnknownPartError as error:
-            raise bad_request(f"Bad request: {error}") from None
     return api.json(req, report_as_rows(report))
 
 
@@ -66,13 +62,13 @@ async def impact(api: HttpApi, req: ApiRequest) -> Response:
     authorizer = await api.agent.access.require_operator_read(api.token(req))
     links = {link.partition("/")[::2] for link in req.first("links").split(",")}
     if not all(map(all, links)):
-        raise bad_request("Bad request: name pairs of datacenters, as in ?links=dc1/dc3,dc2/dc3")
+        raise refused("name pairs of datacenters, as in ?links=dc1/dc3,dc2/dc3")
     client = InventoryClient(api.agent.rpc, api.token(req))
     async with api.inventories.slot():
         inventory = await _inventory(api, req, authorizer, with_servers=False)
         known = {*inventory.datacenters, *(await client.last_known()).last_seen}
         if unknown := {name for link in links for name in link} - known:
-            raise bad_request(f"Bad request: the datacenter {min(unknown)} has never been reached")
+            raise refused(f"the datacenter {min(unknown)} has never been reached")
         silent = {to for _, to in links if inventory.datacenters.get(to) is None}
         names = {name: (await client.last_known(name)).services or () for name in silent}
         report = await compute(find_impact, inventory, links, names)

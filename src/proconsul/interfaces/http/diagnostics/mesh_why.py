@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.workers import load
@@ -30,9 +30,9 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
         req.first("source"), req.first("destination"), datacenter, req.first("upstream-dc")
     )
     if not call.source or not call.destination:
-        raise bad_request("Bad request: name two services with ?source= and ?destination=")
+        raise refused("name two services with ?source= and ?destination=")
     if max(map(len, call)) > NAME_CHARS_MAX:
-        raise bad_request(f"Bad request: a name has more than {NAME_CHARS_MAX} characters")
+        raise refused(f"a name has more than {NAME_CHARS_MAX} characters")
     token = api.token(req)
     facts = await facts_of(api, token, call.source)
     return api.json(req, await explain(facts(call), token, api.agent.rpc))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.json_body import Rows, report_as_rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -55,7 +55,7 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
     try:
         source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))
     except ValueError as error:
-        raise bad_request(f"Bad request: name two ends with ?from= and ?to=; {error}") from None
+        raise refused(f"name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)
     client = ProbeClient(api.agent.rpc, token, api.config.datacenter)
     test = PathTest(source, to, client, await facts_of(api, token, source.service))
@@ -71,5 +71,5 @@ async def _operator_token(api: HttpApi, req: ApiRequest) -> str:
 
 def _name(req: ApiRequest, parameter: str) -> str:
     if len(name := req.first(parameter)) > NAME_CHARS_MAX:
-        raise bad_request(f"Bad request: ?{parameter}= has more than {NAME_CHARS_MAX} characters")
+        raise refused(f"?{parameter}= has more than {NAME_CHARS_MAX} characters")
     return name
