@@ -43,7 +43,7 @@ class UnixSockets(SettingGroup, frozen=True):
     group: str = ""
     """Their group."""
     mode: str = ""
-    """Their permissions, in octal. Default: 755."""
+    """Their permissions, in octal. Default: 755 for HTTP, and by the umask for gRPC."""
 
 
 class Ui(SettingGroup, frozen=True):

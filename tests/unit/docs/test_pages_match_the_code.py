@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,14 @@ def test_the_map_has_one_line_for_every_folder_with_code() -> None:
     assert sorted(mapped) == sorted(
         str(folder.relative_to(SOURCE)) for folder in folders if folder != SOURCE
     )
+
+
+def test_the_picture_shows_the_layers_of_the_import_contract() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    layers = project["tool"]["importlinter"]["contracts"][0]["layers"]
+    picture = (ROOT / "docs/assets/layers.svg").read_text(encoding="utf-8")
+    boxes = re.findall(r'"bold">(\w+)<', picture)
+    assert ["__main__", *boxes] == re.findall(r"\w+", " ".join(layers))
 
 
 @pytest.mark.parametrize("name", PAGES)

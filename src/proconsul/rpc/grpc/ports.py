@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 from proconsul.net.stream import PushStream
@@ -19,6 +20,7 @@ HANDSHAKE_S = 10.0
 """The time for the TLS handshake and the first byte of HTTP/2."""
 CONNECTIONS_MAX = 2100
 """The limit for each listener, so that idle connections cannot use up the agent's file descriptors."""
+_OTHER_WILDCARD = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
 
 class GrpcPorts:
@@ -29,14 +31,29 @@ class GrpcPorts:
     ) -> None:
         self._serve, self._sockets = serve, sockets
         self._listeners: list[TcpServer] = []
+        self._implied: dict[tuple[str, int] | str, TcpServer] = {}
+        """The listeners of the other address family, which the configuration may name as well."""
 
     async def listen(
         self, address: tuple[str, int] | str, tls: Callable[[], ssl.SSLContext] | None = None
     ) -> TcpServer:
         """Opens a TCP port, or a Unix socket for a path. Raises `ConfigError`.
 
-        `tls` is called for every handshake, so that certificates may change.
+        `tls` is called for every handshake, so that certificates may change. As in Go, a wildcard address
+        stands for both IPv4 and IPv6, if the machine has both.
         """
+        if address in self._implied:
+            return self._implied.pop(address)
+        listener = await self._open(address, tls)
+        if not isinstance(address, str) and address[0] in _OTHER_WILDCARD:
+            other = _OTHER_WILDCARD[address[0]], listener.address[1]
+            with suppress(ConfigError):
+                self._implied[other] = await self._open(other, tls)
+        return listener
+
+    async def _open(
+        self, address: tuple[str, int] | str, tls: Callable[[], ssl.SSLContext] | None
+    ) -> TcpServer:
         listener = TcpServer(
             partial(self._accept, tls), name="grpc", max_connections=CONNECTIONS_MAX
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, nullcontext
 from pathlib import Path
@@ -69,3 +70,16 @@ async def test_a_unix_socket_gets_the_configured_permissions(tmp_path: Path) -> 
     async with aclosing(ports):
         await ports.listen(str(tmp_path / "s"))
         assert (tmp_path / "s").stat().st_mode & 0o777 == 0o660
+
+
+async def test_a_wildcard_address_accepts_every_family_that_the_machine_has() -> None:
+    async with aclosing(GrpcPorts(lambda stream: stream.aclose(), UnixSockets())) as ports:
+        port = (await ports.listen(("0.0.0.0", 0))).address[1]
+        for family, host in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
+            try:
+                socket.create_server((host, 0), family=family).close()
+            except OSError:
+                continue
+            _, writer = await asyncio.open_connection(host, port)
+            writer.close()
+            await writer.wait_closed()
