@@ -109,16 +109,17 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
             program.name: stack.enter_context(datacenter(program, f"{options.network}.{number}"))
             for number, program in enumerate(beside.programs(options), 1)
         }
-        for program in beside.programs(options):
-            if program.source:  # Consul does not cache these reads
-                uvloop.run(fill_caches(running[program.name]))
+        ours = [program.name for program in beside.programs(options) if program.source]
+        for name in ours:  # Consul caches no keys, so only its services need a warm-up
+            uvloop.run(fill_caches(running[name]))
         turns = beside.turns(running, options.rounds)
         for load in LOADS:
             if re.search(options.only, load.work):
                 cold = Row(f"{load.cold_work}, 1/s")
                 for name, agents in running.items():
                     cold.add(name, sent := load.run(agents, 1))
-                    while sent < options.warm_up * load.distinct:
+                    distinct = load.distinct if name in ours else min(load.distinct, SERVICES)
+                    while sent < options.warm_up * distinct:
                         sent += 2 * load.run(agents, 2)
                 row = Row(f"{load.work}, 1/s", load.goal, goal_of=load.goal_of)
                 for name, agents in turns:
