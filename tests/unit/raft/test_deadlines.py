@@ -11,6 +11,7 @@ from proconsul.raft.errors import ApplyTimeout
 from proconsul.raft.requests import Deadlines
 
 
+@pytest.mark.asyncio_loop  # uvloop rounds its clock and its timers to milliseconds
 async def test_each_future_ends_at_its_own_time_whatever_the_order() -> None:
     loop = asyncio.get_running_loop()
     deadlines, began = Deadlines(), loop.time()
