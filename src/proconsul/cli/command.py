@@ -1,5 +1,8 @@
-"""The type of commands, and how they print. Every command loads this, so it imports little: neither
-`dataclasses` nor `msgspec`, which take longer to load than a command takes."""
+"""The `command` decorator, and the flags, input and output that commands share.
+
+Every command loads this module. It imports neither `dataclasses` nor `msgspec`, which take longer to load
+than most commands take to run.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ class Command(NamedTuple):
 def command(
     *flags: Flag, usage: str = "[options]", failed: int = 1
 ) -> Callable[[Callable[[Parsed], int | None]], Command]:
-    """Makes a `Command` of a function, whose docstring is its help.
+    """Turns a function into a `Command`. The function's docstring becomes the help.
 
     Paragraphs that begin with `$` are examples. The help indents them, and tests run them.
     """

@@ -76,7 +76,7 @@ class Capability(Flag):
         return [str(member.name) for member in self]
 
     def to_tag(self) -> str:
-        """Returns the value of `TAG`. Four capabilities need one of the 512 bytes that Serf has for tags."""
+        """Returns the value of `TAG`. It takes one byte per four capabilities, of the 512 for Serf tags."""
         return f"{self.value:x}"
 
     @classmethod

@@ -1,4 +1,4 @@
-"""Finds the server that lacks a capability, and words the refusal that names it."""
+"""Finds the server that lacks a capability, and builds the error that names it."""
 
 from __future__ import annotations
 

@@ -151,7 +151,7 @@ def _absent(config: AgentConfig) -> dict[str, Any]:
 
 
 def without_secrets(value: Any, name: str = "") -> Any:
-    """Returns free-form settings without headers, and without texts that are secrets by their name."""
+    """Returns free-form settings without headers, and without strings whose names mark them as secrets."""
     if isinstance(value, Mapping):
         hides = name.lower() in ("header", "params")
         return {

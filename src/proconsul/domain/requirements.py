@@ -56,7 +56,7 @@ def may_be_guarded(struct: type) -> bool:
 def without_guarded_fields(value: Any, kept: Capability = Capability.NONE) -> Any:
     """Returns a value without the fields that some build of proconsul lacks, except those of `kept`.
 
-    Empty values go too. They need no capability, but a build that has the field may take them for a change.
+    Empty values are removed too. They need no capability, but a build that has the field may see a change.
     """
     if isinstance(value, dict):
         return {key: without_guarded_fields(item, kept) for key, item in value.items()}

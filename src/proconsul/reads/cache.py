@@ -2,7 +2,7 @@
 
 Nothing expires and no write invalidates an entry. Its owner validates it before each use, and then reports a
 hit or a miss. Eviction is LRU, and admission follows the doorkeeper of TinyLFU (Einziger et al., 2017).
-This is not the cache of `?cached`, which may return outdated data (`agent.cache`).
+This is not the cache of `?cached`, which may return outdated data (`reads.agent_cache`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ V = TypeVar("V")
 ENTRY_COST_BYTES = 1536
 """The memory of an entry and its dependencies, in addition to its request and its response."""
 ENTRY_FRACTION = 32
-"""An entry may need this part of the memory. A larger one would evict too many others."""
+"""An entry may use the memory divided by this number. A larger one would evict too many others."""
 SLOTS = 1 << 20
 """How many recent keys the doorkeeper recognises. Two in one slot displace each other."""
 

@@ -69,5 +69,5 @@ def announce_read(method: Method, request: QueryOptions) -> Exchange | None:
     if exchange is None or not exchange.is_open:
         return None
     exchange.is_cacheable = method.is_cacheable and not request.min_query_index
-    is_tagged = exchange.is_cacheable and not request.allow_stale  # a stale result tells its age
+    is_tagged = exchange.is_cacheable and not request.allow_stale  # a stale result includes its age
     return exchange if is_tagged and exchange.reader is not None else None

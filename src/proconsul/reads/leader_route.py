@@ -1,7 +1,7 @@
 """Decides when a client calls the leader directly.
 
-A busy client does, which saves a follower the forwarding. Views do if they serve watches with default
-consistency, because a follower learns of a commit some milliseconds after the leader.
+A busy client calls the leader, so that no follower has to forward its calls. Views use the leader if they
+serve watches with default consistency, because a follower learns of a commit some milliseconds later.
 
 This is only a route: a server that does not lead any more forwards or refuses a call as usual. Quiet clients
 stay with the router's server, so that the leader does not need a connection for every agent.

@@ -117,7 +117,7 @@ class ConditionalReads:
     ) -> bool:
         if not dependencies.are_complete or len(body) > tags.REQUEST_BYTES_MAX:
             return False
-        if dependencies.request.allow_stale:  # the response also tells its age
+        if dependencies.request.allow_stale:  # the response includes its age
             return False
         dependencies.compact()
         self._cache.count_miss()

@@ -50,7 +50,7 @@ class Backoff:
 
 
 class RateLimiter:
-    """Allows `rate` rounds per second on average and `burst` at once (golang.org/x/time/rate)."""
+    """Allows `rate` rounds per second on average and `burst` without delay (golang.org/x/time/rate)."""
 
     def __init__(self, rate: float, burst: int) -> None:
         self._rate, self._burst = rate, float(burst)

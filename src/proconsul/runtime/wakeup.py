@@ -15,7 +15,7 @@ class Signal:
         """None if nobody has waited since the last `fire`."""
 
     def fire(self) -> None:
-        """Wakes the present waiters. Those who wait later need another `fire`."""
+        """Wakes the present waiters. Later waiters need another `fire`."""
         if self._event is not None:
             self._event.set()
             self._event = None

@@ -34,7 +34,7 @@ async def snapshot_at_first_use(store: Store, raft: RaftNode) -> None:
 
 
 async def snapshot_before_stop(store: Store, raft: RaftNode) -> None:
-    """Replaces the log by a snapshot if it may have guards. That has none if no row needs one any more."""
+    """Replaces a log that may have guards by a snapshot, which has a guard only if a row needs one."""
     if store.tables.needed or GUARDED_COMMANDS in store.tables.index:
         try:
             async with asyncio.timeout(STOP_S):

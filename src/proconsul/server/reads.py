@@ -25,7 +25,7 @@ M = TypeVar("M", bound=QueryMeta)
 
 
 class RequestError(DomainError):
-    """A request that makes no sense. The message is the same as in Consul."""
+    """An invalid request. The message is the same as in Consul."""
 
 
 def refuse(problem: str | None) -> None:
@@ -148,7 +148,7 @@ async def scan(
 
 
 def _note(options: QueryOptions, index: int, watch: Watch) -> None:
-    """Notes what the response follows from, if somebody wants to give it again.
+    """Records the response's dependencies, if a cache is collecting them.
 
     Rows in the order of their distance also depend on coordinates, which the query's watch does not know.
     """

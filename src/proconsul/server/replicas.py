@@ -23,7 +23,7 @@ _REPLICATED = frozenset({
     MessageType.ACL_TOKEN_SET, MessageType.ACL_ROLE_SET, MessageType.ACL_POLICY_SET,
     MessageType.INTENTION, MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS,
 })  # fmt: skip
-"""Secondaries copy these rows. An older one may drop a field, and still take its copy for current later."""
+"""Secondaries copy these rows. An older one may drop a field, and later treat its copy as current."""
 
 
 class ReplicaTracker:

@@ -9,7 +9,7 @@ Rule = Callable[[str, Any], Any]
 
 
 class InvalidValueError(ValueError):
-    """Its arguments are the message and the remedy. The caller adds the file that has the value."""
+    """A value breaks a rule. The arguments are the message and the remedy, and the caller adds the file."""
 
 
 def require(is_valid: Callable[[Any], bool], message: str, remedy: str) -> Rule:
@@ -24,14 +24,17 @@ def require(is_valid: Callable[[Any], bool], message: str, remedy: str) -> Rule:
 
 
 def one_of(choices: tuple[Any, ...], message: str, remedy: str) -> Rule:
+    """Returns a rule that accepts only these choices."""
     return require(lambda value: value in choices, message, remedy)
 
 
 def between(low: float, high: float, message: str, remedy: str) -> Rule:
+    """Returns a rule that accepts values from `low` to `high`, inclusive."""
     return require(lambda value: low <= value <= high, message, remedy)
 
 
 def at_least(low: float, message: str, remedy: str) -> Rule:
+    """Returns a rule that accepts `low` and greater values."""
     return require(lambda value: value >= low, message, remedy)
 
 

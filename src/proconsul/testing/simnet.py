@@ -24,7 +24,7 @@ from proconsul.util.steps import Steps
 
 
 class GossipMachine(Protocol):
-    """The inputs of a gossip machine. `gossip.core.memberlist.Memberlist` describes them."""
+    """The inputs of a gossip machine. `gossip.core.memberlist.machine.Memberlist` describes them."""
 
     def start(self, now: float) -> None: ...
     def handle_packet(self, data: bytes, source: Address, now: float) -> None: ...

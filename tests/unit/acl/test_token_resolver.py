@@ -222,7 +222,7 @@ async def test_async_cache_serves_the_old_entry_and_refreshes_in_the_background(
     world.now += 100
     assert world.resolver.known("s") is not None
     with pytest.raises(errors.AclNotFoundError):  # noqa: PT012
-        while True:  # until the response is there; `play` bounds it
+        while True:  # until the response is there; the test's deadline bounds it
             await world.resolver.resolve("s")
             await asyncio.sleep(0.001)
 

@@ -1,7 +1,7 @@
 """Attributes each failure of a status report to a fault, such as `gateway/dc2`. There is no I/O here.
 
-One fault makes many probes fail, with different texts on different servers. Its name is the same for all of
-them, so that reports can show it once. It consists of the kind of part and of the datacenter that has it.
+One fault makes many probes fail, with different messages on different servers. Its name is the same for all
+of them, so that reports can show it once. The name consists of the kind of component and its datacenter.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def attribute_fault(
 ) -> str:
     """Returns the fault behind a failed probe from `here` to `there`.
 
-    `address` is that of the probed server or gateway, if any. `own_gateways` says which of ours work at home.
+    `address` is that of the probed server or gateway, if any. `own_gateways` says which of ours work locally.
     """
     cause = failure.cause
     if cause in _BETWEEN:

@@ -167,7 +167,7 @@ def chain(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def is_silent(failure: Failure) -> bool:
-    """Returns True if nothing was heard of the server behind the gateway, so that the cause is open."""
+    """Returns True if the server behind the gateway sent nothing, so that the cause is unknown."""
     return failure.cause is Cause.BEYOND_GATEWAY
 
 

@@ -189,7 +189,7 @@ class DatacenterStatus:
         self._through = {gateway: explained(o) for gateway, o in self._through.items()}
 
     async def _return_route(self, home: DatacenterStatus) -> Failure | None:
-        """Has the datacenter dial us, since only it can test our WAN address and our firewall."""
+        """Asks the datacenter to dial us, since only it can test our WAN address and our firewall."""
         server, name = self._server, self._name
         gateway = next((g for g, o in self._through.items() if o.is_ok), None)
         answering = zip(self._members, self._servers, strict=True)
@@ -299,7 +299,7 @@ class DatacenterStatus:
         )
 
     def _problems(self, home: DatacenterStatus) -> Iterator[Failure | None]:
-        """Yields the faults that this server's own calls do not notice. Of one cause, the last one counts."""
+        """Yields the faults that this server's own calls do not notice. The last one of each cause counts."""
         if self._uses_gateways:
             yield self._local_failure(home)
             if not any(outcome.is_ok for outcome in self._servers):

@@ -110,7 +110,7 @@ class Diagnosis:
     """The probes that went from this server straight to their gateways."""
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
-        """Diagnoses the route through one of their gateways, or through one of ours that works at home."""
+        """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
         failure, name = outcome.failure, self.theirs.datacenter
         if failure is None:
             return None

@@ -47,7 +47,7 @@ def encoded(report: ReportRecord) -> ServerReport:
 def probe_report(
     context: ServerContext, probed: FederationStatus, replicators: Mapping[str, Replicator]
 ) -> reports.ProbeReport:
-    """Keeps of the probes what agents need, and adds gateways and replication."""
+    """Returns the parts of the probes that agents need, with gateways and replication."""
     status = msgspec.convert(msgspec.to_builtins(probed), prepared(reports.Status))
     states = context.store.federation.all().value
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in states}

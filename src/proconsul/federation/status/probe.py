@@ -62,7 +62,7 @@ class ProbeOutcome(Struct, frozen=True):
     clock_ahead_s: float = 0.0
     """How far the server's clock is ahead of ours; 0 if that is not known."""
     banner: Banner | None = None
-    """What the last gateway on the route has said itself."""
+    """The banner of the last gateway on the route."""
 
     @property
     def is_ok(self) -> bool:

@@ -1,7 +1,7 @@
 """Answers repeated reads from the validated cache, in front of the API (ADR 36).
 
 The invariant: **a stored response is given only if the handler would give the same one at this moment.** The
-key has everything of the request that the response depends on. The rest is validated at each use: by this
+key has every part of the request that the response depends on. The rest is validated at each use: by this
 agent if the response came from its state or views, and otherwise by the leader, with an entity tag.
 """
 

@@ -8,7 +8,7 @@ the next attempt is delayed.
 
 A client cannot cause many refreshes by asking once. A response that has changed a few times without being
 asked for is forgotten, and nothing is stored for callers who may not read a service. If the cache has no
-capacity, the servers are asked each time (`cache_entries`).
+capacity, the servers are asked each time (`CacheEntries`).
 
 A response is given from memory only while its token has the permissions that it had when the response was
 fetched. Otherwise the servers are asked again, and check the token themselves.

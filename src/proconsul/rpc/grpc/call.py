@@ -53,7 +53,10 @@ class GrpcError(ProconsulError):
 
 
 class GrpcCall:
-    """One task may receive while another sends. Only the session uses `feed`, `finish` and `abort`."""
+    """The requests and responses of one call.
+
+    One task may receive while another sends. Handlers must not call `feed`, `finish` or `abort`.
+    """
 
     def __init__(
         self,

@@ -50,7 +50,7 @@ SUBSCRIPTION_CHANGE = Method("Subscription.Change", sub.ChannelRequest, bool, is
 INTERNAL_NODE_INFO = Method("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump)
 INTERNAL_NODE_DUMP = Method("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump)
 INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump)
-# Only the agents of Consul read this response, for its user interface.
+# Only the agents of Consul read this response, for their user interface.
 INTERNAL_CATALOG_OVERVIEW = Method("Internal.CatalogOverview", o.DCSpecificRequest, dict[str, Any])
 
 COORDINATE_UPDATE = write("Coordinate.Update", co.CoordinateUpdateRequest, Empty,

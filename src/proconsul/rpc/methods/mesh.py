@@ -17,7 +17,7 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, Routing, write
 
 # fmt: off
-# Only the agents of Consul read these two responses, for its user interface.
+# Only the agents of Consul read these two responses, for their user interface.
 INTERNAL_SERVICE_TOPOLOGY = Method("Internal.ServiceTopology", o.ServiceSpecificRequest, dict[str, Any])
 INTERNAL_GATEWAY_INTENTIONS = Method("Internal.GatewayIntentions", mr.IntentionQueryRequest, dict[str, Any])
 INTERNAL_GATEWAY_SERVICE_DUMP = Method("Internal.GatewayServiceDump",

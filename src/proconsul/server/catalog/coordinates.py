@@ -70,7 +70,7 @@ class Coordinates:
             raise RequestError(f"the node has coordinates in {SEGMENTS_MAX} segments already")
 
     async def flush_forever(self) -> None:
-        """Commits the collected updates every few seconds (`coordinate_update_s`)."""
+        """Commits the collected updates every few seconds (`coordinate_update_period_s`)."""
         while True:
             await asyncio.sleep(self._context.config.coordinate_update_period_s)
             pending, self._pending = list(self._pending.values()), {}

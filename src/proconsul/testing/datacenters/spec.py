@@ -54,7 +54,7 @@ class WanAddress(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AclSpec:
-    """ACLs that deny by default. `acl.make_tokens` creates the other tokens in the primary."""
+    """ACLs that deny by default. `pki.make_tokens` creates the other tokens in the primary."""
 
     master: str = field(default_factory=lambda: str(uuid4()))
     """The token that may do everything. The world's own requests use it."""

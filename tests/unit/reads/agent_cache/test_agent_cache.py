@@ -152,7 +152,7 @@ async def test_errors_keep_the_old_response_and_report_its_age() -> None:
         value, _ = await cache.get(HEALTH_SERVICES, REQUEST)
         servers.change(NoServersError())
         meta = CacheMeta()
-        while not meta.age_s:  # until the refresh has failed; `run` bounds it
+        while not meta.age_s:  # until the refresh has failed; the test's deadline bounds it
             await asyncio.sleep(0.001)
             again, meta = await cache.get(HEALTH_SERVICES, REQUEST)
             assert again is value

@@ -1,7 +1,7 @@
 """Settings of a memberlist, and its presets.
 
 The presets are those of hashicorp/memberlist 0.2.2 (`config.go`). Consul changes only
-`dead_node_reclaim_time_s` (30 s), and the fields in its configuration blocks `gossip_lan` and
+`dead_node_reclaim_s` (30 s), and the fields in its configuration blocks `gossip_lan` and
 `gossip_wan`. The values of dev mode are in the agent's configuration.
 """
 
