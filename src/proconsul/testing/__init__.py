@@ -1,1 +1,1 @@
-
+"""Tools for tests, also for those of other projects."""

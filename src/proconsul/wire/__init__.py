@@ -1,1 +1,1 @@
-
+"""Converts bytes to values and back, with limits on their size."""

@@ -26,6 +26,8 @@ WINDOW_BYTES = 65_535
 """How much a peer may send before the handler asks for it. This is HTTP/2's initial window."""
 PREFIX_BYTES = 5
 """Each message follows a byte that says whether it is compressed, and its length."""
+_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+"""A status message keeps these characters, since Envoy logs it without decoding it."""
 
 
 class Status(IntEnum):
@@ -134,7 +136,7 @@ class GrpcCall:
         """Sends the trailers."""
         trailers = [
             ("grpc-status", str(status.value)),
-            ("grpc-message", quote(message[:1024], errors="replace")),
+            ("grpc-message", quote(message[:1024].strip(), _UNESCAPED, errors="replace")),
         ]
         with suppress(H2Error):  # the peer has reset the stream
             # gRPC retries a call that got no headers, which hides the error from the caller for seconds.

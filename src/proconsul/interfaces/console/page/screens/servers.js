@@ -56,7 +56,8 @@ function quorum({ Leader, Voters, Quorum, FailureTolerance, Servers }) {
 /** @param {ServersReport} report */
 function snapshots({ Snapshots, Advice, Servers }) {
   if (!Snapshots) {
-    const advice = "Add `snapshot_agent` to the configuration of every server, and reload them (docs/how-to/snapshots.md).";
+    const advice =
+      "Add `snapshot_agent` to the configuration of every server, and reload them (docs/how-to/snapshots.md).";
     return Servers.some(({ Raft }) => Raft) && notice(toneOf("note"), "No snapshots are scheduled", prose(advice));
   }
   const { Last, AgeSeconds, IntervalSeconds, Retain, Location } = Snapshots;
