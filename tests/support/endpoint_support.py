@@ -30,10 +30,10 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
 from proconsul.server.in_flight import WritesInFlight
 from proconsul.server.kv.endpoints import key_value_store
+from proconsul.server.membership import MembershipTracker
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.source import Primary
-from proconsul.server.roles import RoleTracker
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.writers import Writers
 from proconsul.settings.limits import BlockingLimits
@@ -109,7 +109,7 @@ class ServerInMemory:
         self.raft: Any = RaftInMemory()
         context: Any = self
         self.primary_appeared = Signal()
-        self.roles = RoleTracker(identity, self.store)
+        self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
             gossip=SimpleNamespace(lan=None, wan=None),

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.app.build import raft_config
 from proconsul.app.subsystems import subsystems
+from proconsul.cluster import membership_file
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.versions import may_vote
@@ -189,7 +190,7 @@ class Server:
             self._scope,
             self.context.metrics,
         )
-        self.context.roles.on_promotion = self._primary_changed
+        self.context.membership.on_promotion = self._primary_changed
         self.port = ServerPort(
             self.context,
             self._protocols,
@@ -282,6 +283,10 @@ class Server:
         data_dir = self.config.state_dir
         digest = await asyncio.to_thread(pending_digest, data_dir) if data_dir else ""
         takeover = Takeover(self.config, self.raft, self.network) if digest else None
+        membership = self.context.membership
+        if data_dir and self.config.agent_ca.enabled:
+            membership.learn(await asyncio.to_thread(membership_file.read, data_dir))
+            _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
         await self.port.start()
         if self._recovery is not None:
             await asyncio.to_thread(self._recovery)
@@ -290,7 +295,7 @@ class Server:
         await self.network.start(self._scope)
         if self.federation is not None:
             self.federation.start(self._scope, self.network.connections, self.port.limiter)
-        _ = self._scope.supervise("roles", self.context.roles.follow_log)
+        _ = self._scope.supervise("membership", membership.follow_log)
         if takeover is not None:
             _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())

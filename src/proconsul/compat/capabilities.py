@@ -69,6 +69,8 @@ class Capability(Flag):
     """Logs in to Vault by other methods than AppRole."""
     HOST_REWRITE_OPT_OUT = 1 << 20
     """Stores `DisableAutoHostRewrite` of terminating gateways."""
+    MEMBERSHIP = 1 << 21
+    """Exchanges and enforces the membership record (ADR 38)."""
 
     @property
     def names(self) -> list[str]:

@@ -144,7 +144,7 @@ class _Endpoints:
         )
         await invitations.count_use(context, request, machine)
         result = await provisioning.provision(context, machine, site, roster, certificate)
-        if datacenter in context.roles.current.removed:
+        if datacenter in context.membership.roles.removed:
             # The removal may have listed the tokens before these were committed.
             await invitations.revoke_datacenter(context, datacenter)
             raise EnrolmentRefusedError(f"{datacenter} was removed from the federation")

@@ -75,10 +75,10 @@ async def create(
         servers=servers,
         expires_ns=context.unix_ns() + (request.ttl_ns or inv.HOUR_NS),
         pins=pins,
-        epoch=context.roles.current.latest.epoch,
+        epoch=context.membership.roles.latest.epoch,
     )
     warnings = await _warnings(context, site) if SERVER in roles else ()
-    if site.datacenter in context.roles.current.removed:
+    if site.datacenter in context.membership.roles.removed:
         await _readmit(context, site.datacenter)
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
     log.info(
@@ -91,7 +91,7 @@ async def create(
 async def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
     """Returns what an operator has to know before the invited servers join."""
     name = site.datacenter
-    if name in context.roles.current.removed:
+    if name in context.membership.roles.removed:
         return (
             f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
             " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
@@ -109,9 +109,10 @@ async def _readmit(context: ServerContext, datacenter: str) -> None:
     """Makes the name of a removed datacenter usable for a new one."""
     await revoke_datacenter(context, datacenter)  # the removal may have been interrupted
     await context.update_record(
-        DATACENTER_ROLES, lambda _: context.roles.refresh().with_removal(datacenter, removed=False)
+        DATACENTER_ROLES,
+        lambda _: context.membership.refresh().roles.with_removal(datacenter, removed=False),
     )
-    context.roles.refresh()
+    context.membership.refresh()
 
 
 def _check_usable(
@@ -133,7 +134,7 @@ def _check_usable(
     exists = site.has_started or any(
         not row.is_revoked or row.uses for row in invitations_to(context, name)
     )
-    if SERVER not in roles and (not exists or name in context.roles.current.removed):
+    if SERVER not in roles and (not exists or name in context.membership.roles.removed):
         raise DomainError(
             f"there is no datacenter {name}: correct the name, or invite its servers first"
         )
@@ -165,7 +166,7 @@ def _validity(context: ServerContext, invitation: inv.Invitation) -> tuple[str, 
         return inv.REVOKED, "was revoked"
     if context.unix_ns() >= invitation.expires_ns:
         return inv.EXPIRED, f"expired at {_expiry(invitation)}"
-    if invitation.epoch != context.roles.current.latest.epoch:
+    if invitation.epoch != context.membership.roles.latest.epoch:
         return inv.VOID, "was created before the primary changed"
     if not any(pin_of(root) in invitation.pins for root in trusted_roots(context)):
         return inv.VOID, "was created before the CA was rotated"
@@ -181,7 +182,7 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
             f"the primary, {context.datacenter}, does not know this invitation. It has expired, or"
             f" was created before the primary changed: {_REMEDY}"
         )
-    if invitation.datacenter in context.roles.refresh().removed:
+    if invitation.datacenter in context.membership.refresh().roles.removed:
         raise EnrolmentRefusedError(
             f"the invitation {invitation.id} was revoked, because {invitation.datacenter} was removed"
             f" from the federation: {_REMEDY}"

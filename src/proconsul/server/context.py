@@ -35,8 +35,8 @@ from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
+from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.source import Primary
-from proconsul.server.roles import RoleTracker
 from proconsul.server.writers import Writers
 from proconsul.state import records
 from proconsul.state.errors import StateError
@@ -111,7 +111,7 @@ class ServerContext:
         self.blocking_limits = config.blocking
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry immediately then."""
-        self.roles = RoleTracker(config.identity, store)
+        self.membership = MembershipTracker(self)
         self.shared_writes = fence(self)
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""

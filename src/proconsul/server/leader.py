@@ -82,7 +82,7 @@ class LeaderRoutines:
             try:
                 with timed(self._context.metrics, "consul.leader.barrier"):
                     await self._raft.barrier(asyncio.get_running_loop().time() + BARRIER_S)
-                self._context.roles.refresh()  # a promotion in the log replaces these routines
+                self._context.membership.refresh()  # a promotion in the log replaces these routines
                 if self.is_over:
                     await asyncio.Future()  # the cancellation is pending
                 self._readiness.became_whole()

@@ -76,6 +76,11 @@ class MetadataQueries:
         keys = sorted(key for key in rows if key.startswith(prefix))
         return self._result([record.decode(rows[key].value) for key in keys])
 
+    def with_prefix(self, prefixes: tuple[str, ...]) -> dict[str, str]:
+        """Returns the encoded values of the rows whose keys begin with one of these prefixes."""
+        rows = METADATA.rows(self._tables()).values()
+        return {row.key: row.value for row in rows if row.key.startswith(prefixes)}
+
     def row(self, key: str) -> SystemMetadataEntry:
         """Returns a row. A missing one has an empty value and the index 0."""
         t = self._tables()

@@ -132,7 +132,7 @@ async def test_an_invitation_expires_by_time_revocation_or_promotion(cluster: Cl
     assert await cluster.first.call(methods.INVITATION_REVOKE, request)
     returned = Roles().promoted(Promotion(2, 0, "dc1", "dc2"))
     await cluster.first.context.update_record(ROLES, lambda _: returned)
-    await until(lambda: cluster.first.context.roles.current.latest.epoch)
+    await until(lambda: cluster.first.context.membership.roles.latest.epoch)
     for line, reason in ((expired, "expired at"), (revoked, "revoked"), (void, "primary changed")):
         with refused(reason):
             await enrol(line, machine)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from msgspec import Struct
+from msgspec import Struct, json
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -105,6 +105,15 @@ class Trust(GoStruct, frozen=True):
             self.signing_root.generation < other.signing_root.generation
             or self.roots[0].generation < other.roots[0].generation
         )
+
+    def merged(self, other: Trust) -> Trust:
+        """Returns the later step of rotation."""
+        return max(self, other, key=lambda trust: (trust.progress, json.encode(trust)))
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """Grows with each phase of each rotation."""
+        return self.roots[-1].generation if self.roots else 0, list(Phase).index(self.phase)
 
     def advanced(self) -> Trust:
         """Returns the next phase of the rotation."""

@@ -49,6 +49,14 @@ class Roles(Struct, frozen=True):
     def removed(self) -> frozenset[str]:
         return frozenset(name for name, count in self.removals.items() if count % 2)
 
+    def incarnation(self, datacenter: str) -> int:
+        """Returns how often a datacenter's name was admitted again after a removal."""
+        return self.removals.get(datacenter, 0) // 2
+
+    def admits(self, datacenter: str, incarnation: int) -> bool:
+        """Returns True if this is the present incarnation of a datacenter, and was not removed."""
+        return self.removals.get(datacenter, 0) == 2 * incarnation
+
     def primary(self, configured: str) -> str:
         """Returns the primary for a server whose `primary_datacenter` is `configured`.
 

@@ -98,7 +98,7 @@ class Rotation:
         A root is not valid yet if it was made while the leader's clock was wrong.
         """
         context = self._context
-        state = state.with_trust(state.trust.revoking(context.roles.refresh().removed))
+        state = state.with_trust(state.trust.revoking(context.membership.refresh().roles.removed))
         root = state.trust.roots[-1]
         begins = load_certificate(root.certificate).not_valid_before_utc
         is_early = state.trust.phase is Phase.TRUST and begins > utc(context.unix_ns())
@@ -145,7 +145,7 @@ class Rotation:
         # Gossip forgets a dead datacenter after a while, but only the operator may leave it behind.
         signing = {signer.datacenter for signer in trust.signers if not signer.revoked}
         names = sorted(
-            {*signing, *self._router.datacenters()} - self._context.roles.current.removed
+            {*signing, *self._router.datacenters()} - self._context.membership.roles.removed
         )
         return dict(zip(names, await run_concurrently("progress", map(ask, names)), strict=True))
 

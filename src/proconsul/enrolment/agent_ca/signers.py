@@ -106,7 +106,7 @@ class Signers:
     async def sign_intermediate(self, request: SignedRequest, _call: Call) -> TrustResponse:
         """Signs a key for the datacenter of the server that asks. Runs in the primary."""
         context, now = self._context, utc(self._context.unix_ns())
-        removed = context.roles.refresh().removed
+        removed = context.membership.refresh().roles.removed
         trust = ca_state(context).trust.revoking(removed)
         held, voucher = await compute(verify_request, request, trust)
         datacenter = held.name.datacenter

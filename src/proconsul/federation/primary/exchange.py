@@ -14,6 +14,7 @@ from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.errors import DomainError, NoLeaderError
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RECONCILED, RolesRequest, RolesResponse
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.rpc import methods
@@ -39,7 +40,7 @@ class RoleExchange:
         self, context: ServerContext, network: ServerNetwork, routes: ServerRoutes
     ) -> None:
         self._context, self._network, self._routes = context, network, routes
-        self._identity, self._roles = context.config.identity, context.roles
+        self._identity, self._membership = context.config.identity, context.membership
         self.hints = RoleHints(self.fetch)
 
     async def call(
@@ -57,7 +58,7 @@ class RoleExchange:
         for server in self._routes.servers(request.source_datacenter):
             if server.node == request.source_node:
                 await self.fetch(server)
-        roles, own = self._roles.refresh(), federation_fingerprint(self._context.store)
+        roles, own = self._membership.refresh().roles, federation_fingerprint(self._context.store)
         return RolesResponse(
             self._identity.primary_datacenter, roles, own.cluster_id, own.acls_created_ns
         )
@@ -70,7 +71,7 @@ class RoleExchange:
         if digest == self._digest():
             return
         theirs = await self.call(server, methods.FEDERATION_ROLES, RolesRequest())
-        ours, roles = self._roles.refresh(), theirs.roles
+        ours, roles = self._membership.refresh().roles, theirs.roles
         if not is_local:
             if server.datacenter in ours.removed or not self._is_same_federation(theirs):
                 return
@@ -83,11 +84,11 @@ class RoleExchange:
             if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
                 # A promotion also deposes a primary that it did not know of, because files were edited.
                 roles = roles.merged(Roles(primaries=(self._identity.primary_datacenter,)))
-        self._roles.learn(roles)
+        self._membership.learn(Membership(roles))
 
     def _is_same_federation(self, theirs: RolesResponse) -> bool:
         """Datacenters in one WAN pool may each be their own primary, and then share no data."""
-        primaries = {self._identity.primary_datacenter, *self._roles.current.primaries}
+        primaries = {self._identity.primary_datacenter, *self._membership.roles.primaries}
         if primaries & {theirs.primary, *theirs.roles.primaries}:
             return True
         own = federation_fingerprint(self._context.store)
@@ -96,17 +97,17 @@ class RoleExchange:
         return bool(own.cluster_id) and own.cluster_id == theirs.cluster_id
 
     def _digest(self) -> str:
-        text = f"{self._identity.primary_datacenter} {ROLES.encode(self._roles.current)}"
+        text = f"{self._identity.primary_datacenter} {ROLES.encode(self._membership.roles)}"
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
     async def advertise(self) -> None:
         """Keeps this server's tag current, until it is cancelled."""
         advertised, gossip = Roles(), self._network.gossip
         while True:
-            if advertised == self._roles.current:
-                await self._roles.changed.wait(RECHECK_S)
+            if advertised == self._membership.roles:
+                await self._membership.changed.wait(RECHECK_S)
                 continue
-            advertised = self._roles.current
+            advertised = self._membership.roles
             for pool in filter(None, (gossip.lan, gossip.wan)):
                 await pool.set_tags({**pool.local().tags, ROLES_TAG: self._digest()})
             is_party = (
@@ -131,12 +132,10 @@ class RoleExchange:
 
     async def store(self) -> None:
         """Commits what this leader has learned. Beside Consul, the roles stay in memory only."""
-        context, roles = self._context, self._roles.refresh()
-        if roles == Roles():
-            return
+        context, roles = self._context, self._membership.refresh().roles
         is_promoted = self._identity.is_primary and roles.history
         try:
-            await context.update_record(ROLES, lambda stored: roles.merged(stored or Roles()))
+            await context.membership.commit()
             if is_promoted:
                 await context.update_record(RECONCILED, lambda _: roles.latest)
         except DomainError as error:
@@ -145,7 +144,6 @@ class RoleExchange:
     async def store_forever(self) -> None:
         """Calls `store` after each change."""
         while True:
-            before = self._roles.current
+            before = self._membership.current
             await self.store()
-            if before == self._roles.current:
-                await self._roles.changed.wait(RECHECK_S)
+            await self._membership.next_change(before, RECHECK_S)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def open_handover(context: ServerContext) -> Handover | None:
     """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
-    epoch = context.roles.refresh().latest.epoch
+    epoch = context.membership.refresh().roles.latest.epoch
     handover = context.store.metadata.get(HANDOVER).value
     is_open = handover and not handover.error and handover.epoch > epoch
     return handover if is_open and context.config.identity.is_primary else None

@@ -38,7 +38,7 @@ class FederationStateEndpoints:
             raise RequestError("invalid request: missing federation state datacenter")
         if request.op == f.FEDERATION_UPSERT:
             refuse(long_name(Datacenter=state.datacenter))
-            if state.datacenter in self._context.roles.current.removed:
+            if state.datacenter in self._context.membership.roles.removed:
                 raise RequestError(f"{state.datacenter} was removed from the federation")
             if is_nil(state.raw_updated_at) or state.raw_updated_at == ZERO_TIME:
                 state = replace(state, raw_updated_at=raw_time(self._context.unix_ns()))

@@ -175,7 +175,7 @@ class Federation:
 
     def applicants(self) -> list[str]:
         """Returns the datacenters that have lately tried to join the WAN pool through this server."""
-        since, removed = time.monotonic() - APPLICANT_S, self._context.roles.current.removed
+        since, removed = time.monotonic() - APPLICANT_S, self._context.membership.roles.removed
         return [
             name
             for name, at in list(self._gossiped_at.items())
@@ -217,7 +217,7 @@ class Federation:
         return [
             datacenter
             for datacenter in sorted(
-                wanted - {identity.datacenter} - self._context.roles.current.removed
+                wanted - {identity.datacenter} - self._context.membership.roles.removed
             )
             if self.locator.known(datacenter) and not gossip.wan_index.has_alive(datacenter)
         ]

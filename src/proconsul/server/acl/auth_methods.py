@@ -120,7 +120,7 @@ class AuthMethods:
         """Deletes the global tokens that the method issued while this datacenter was the primary."""
         query = self._rows.tokens(local=False, global_=True, method=method.name)
         for token in (await run_steps(query)).value:
-            if token.created_ns < self._context.roles.current.latest.at_ns:
+            if token.created_ns < self._context.membership.roles.latest.at_ns:
                 request = r.ACLTokenDeleteRequest(token=secret, token_id=token.accessor_id)
                 await self._system.ask_primary(methods.ACL_TOKEN_DELETE, request)
         # Later tokens are from the new primary's method of the same name, and our copies must stay.

@@ -158,7 +158,7 @@ async def _inherit_bootstrap(system: AclSystem) -> None:
         return
     created_ns = federation_fingerprint(store).acls_created_ns
     has_followed = created_ns and store.metadata.get(FINGERPRINT).value
-    if has_followed or created_ns < system.context.roles.current.latest.at_ns:
+    if has_followed or created_ns < system.context.membership.roles.latest.at_ns:
         # The command needs a token. This one stays as it is.
         await system.context.apply(MessageType.ACL_BOOTSTRAP, r.ACLTokenBootstrapRequest(anonymous))
 

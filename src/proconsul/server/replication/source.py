@@ -67,7 +67,7 @@ class Primary:
         """Accepts a primary with other servers and CA roots, but only with the same trust domain and ACLs."""
         context = self._context
         # Failed attempts do not write again, unless a snapshot was restored.
-        attempt = context.roles.current.latest, context.store.connect.roots().watch.generation
+        attempt = context.membership.roles.latest, context.store.connect.roots().watch.generation
         async with self._storing:
             if attempt != self._expected:
                 await context.put_record(FINGERPRINT, federation_fingerprint(context.store))

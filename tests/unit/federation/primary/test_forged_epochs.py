@@ -6,6 +6,7 @@ import pytest
 
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import Issued
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.enrolment.client import enrol
@@ -24,10 +25,10 @@ async def test_a_client_that_poses_as_a_server_cannot_announce_an_epoch(cluster:
     got = await enrol(await cluster.invite("dc1", "client"), applicant("rogue", key=key))
     tls_files.install(cluster.directory / "rogue", key, Issued(got.certificate, "".join(got.roots)))
     rogue = await cluster.start("rogue", "dc2", {"replication": ""}, bootstrap=False)
-    rogue.context.roles.learn(Roles().promoted(Promotion(9, 0, "dc2", "dc1")))
+    rogue.context.membership.learn(Membership(Roles().promoted(Promotion(9, 0, "dc2", "dc1"))))
     await rogue.wan.join([host_port(first.wan.local().address)])
     await until(lambda: first.routes.servers("dc2"))
 
     with pytest.raises(HopError, match="certificate"):
         await first.call(methods.FEDERATION_ROLES, RolesRequest("dc2", "rogue"))
-    assert first.context.roles.current == Roles()
+    assert first.context.membership.roles == Roles()

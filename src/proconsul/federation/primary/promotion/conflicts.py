@@ -53,12 +53,12 @@ async def reconcile(context: ServerContext, token: str) -> None:
 
     Raises `ProconsulError` or `TimeoutError`. Nothing may be copied then.
     """
-    roles = context.roles.current
+    roles = context.membership.roles
     known = context.store.metadata.get(RECONCILED).value or Promotion()
-    if known == roles.latest or context.roles.is_overridden:
+    if known == roles.latest or context.membership.is_overridden:
         return
     can_store = context.raft_servers().has(Capability.RECORDS)
-    if context.roles.configured == roles.latest.primary and not can_store:
+    if context.membership.configured_primary == roles.latest.primary and not can_store:
         return  # it joined after the promotion, and cannot store records
     await context.primary.expect_promoted()
     if not roles.is_lossless_since(known):

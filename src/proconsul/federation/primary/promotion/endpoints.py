@@ -24,13 +24,16 @@ from proconsul.server.subsystem import Subsystem
 
 def primary_status(context: ServerContext) -> p.PrimaryStatus:
     """Returns what this server knows. A handover that was given up is shown until the next one."""
-    epoch, last = context.roles.refresh().latest.epoch, context.store.metadata.get(p.HANDOVER).value
+    epoch, last = (
+        context.membership.refresh().roles.latest.epoch,
+        context.store.metadata.get(p.HANDOVER).value,
+    )
     return p.PrimaryStatus(
         context.config.identity.primary_datacenter,
         epoch,
         last if last and last.epoch > epoch else None,
         len(conflicts.saved(context.store)),
-        context.roles.configured,
+        context.membership.configured_primary,
     )
 
 

@@ -55,11 +55,11 @@ async def commit(context: ServerContext, promotion: Promotion) -> None:
     await context.update_record(
         ROLES, lambda _: _require_epoch(context, promotion.epoch).promoted(promotion)
     )
-    context.roles.refresh()
+    context.membership.refresh()
 
 
 def _require_epoch(context: ServerContext, epoch: int) -> Roles:
-    roles = context.roles.refresh()
+    roles = context.membership.refresh().roles
     if roles.latest.epoch >= epoch:
         raise DomainError(
             f"{roles.latest.primary} was promoted meanwhile: check `federation status`"

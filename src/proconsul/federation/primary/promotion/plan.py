@@ -84,7 +84,7 @@ class Planner:
     async def plan(self, request: PromoteRequest) -> PromotionPlan:
         """Returns what the promotion would do. It changes nothing, but learns of other promotions."""
         members = (self._gossip.wan or self._gossip.lan).members()
-        removed = self._context.roles.refresh().removed
+        removed = self._context.membership.refresh().roles.removed
         members = [
             m
             for m in members
@@ -97,7 +97,7 @@ class Planner:
         ]
         results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
         responses = dict(zip(alive, results, strict=True))
-        latest, primary = self._context.roles.current.latest, self._identity.primary_datacenter
+        latest, primary = self._context.membership.roles.latest, self._identity.primary_datacenter
         if primary == request.target and (latest.primary == primary or not request.force):
             return PromotionPlan(primary, primary)
         findings = dict(self._findings(request, members, responses))
@@ -178,7 +178,7 @@ class Planner:
                 yield f"{meta.name} does not respond, so its settings were not checked", False
         known = {primary, *(member.tags.get("dc", "") for member in members)}
         known |= {state.datacenter for state in self._context.store.federation.all().value}
-        for name in sorted(known - responding - {target} - self._context.roles.current.removed):
+        for name in sorted(known - responding - {target} - self._context.membership.roles.removed):
             yield f"{name} does not respond. It will follow {target} when it is back", False
         if target not in responding:
             names = ", ".join(sorted(responding))

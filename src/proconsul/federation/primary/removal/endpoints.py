@@ -74,7 +74,7 @@ class _Removals:
                 " `proconsul federation promote`"
             )
         tokens, invitations = await machine_tokens(context, target), invitations_to(context, target)
-        roles, known = context.roles.refresh(), self._datacenters()
+        roles, known = context.membership.refresh().roles, self._datacenters()
         if not (tokens or invitations or target in {*known, *roles.removals, *roles.primaries}):
             return Removal(
                 f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}"
@@ -104,7 +104,7 @@ class _Removals:
         )
 
     def _plan_undo(self, target: str) -> Removal:
-        roles = self._context.roles.refresh()
+        roles = self._context.membership.refresh().roles
         if target not in roles.removals:
             return Removal(
                 f"{target[:64]!r} was not removed. Removed datacenters: {_listed(roles.removed)}"
@@ -122,7 +122,8 @@ class _Removals:
             if not context.config.identity.is_primary:
                 raise DomainError("nothing was changed, because the primary has moved: try again")
             await context.update_record(
-                ROLES, lambda _: context.roles.refresh().with_removal(target, removed=removed)
+                ROLES,
+                lambda _: context.membership.refresh().roles.with_removal(target, removed=removed),
             )
         log.warning(
             "an operator %s the datacenter %s", "removed" if removed else "admitted", target

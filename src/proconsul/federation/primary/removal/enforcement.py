@@ -35,9 +35,9 @@ async def keep_out(
     """Refuses the certificates and the WAN members of removed datacenters. Runs on every server."""
     applied = frozenset[str]()
     while True:
-        removed = context.roles.current.removed - {context.datacenter}
+        removed = context.membership.roles.removed - {context.datacenter}
         if removed == applied:
-            await context.roles.changed.wait(RECHECK_S)
+            await context.membership.changed.wait(RECHECK_S)
             continue
         log.info("datacenters that are removed from the federation: %s", sorted(removed))
         port.refuse(removed)
@@ -57,7 +57,7 @@ async def purge(context: ServerContext, datacenter: str) -> None:
     """
     async with context.shared_writes.admit():
         await context.barrier()  # it may have published its gateways just before the removal
-        is_removed = datacenter in context.roles.refresh().removed - {context.datacenter}
+        is_removed = datacenter in context.membership.refresh().roles.removed - {context.datacenter}
         if not is_removed or not context.config.identity.is_primary:
             return
         await revoke_datacenter(context, datacenter)
@@ -72,12 +72,12 @@ async def purge(context: ServerContext, datacenter: str) -> None:
 async def purge_forever(context: ServerContext) -> None:
     """Finishes removals that were interrupted, or undone by a restore. Runs on the primary's leader."""
     while True:
-        removed, pause_s = context.roles.refresh().removed, RECHECK_S
+        removed, pause_s = context.membership.refresh().roles.removed, RECHECK_S
         try:
             for datacenter in sorted(removed):
                 await purge(context, datacenter)
         except ProconsulError as error:
             log.warning("failed to delete the data of a removed datacenter, will retry: %s", error)
             pause_s = RETRY_S
-        if removed == context.roles.current.removed:
-            await context.roles.changed.wait(pause_s)
+        if removed == context.membership.roles.removed:
+            await context.membership.changed.wait(pause_s)

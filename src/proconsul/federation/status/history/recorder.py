@@ -70,7 +70,7 @@ class Recorder:
                 h.WORKS,
                 "forced" if row.forced else "planned",
             )
-            for row in self._context.roles.current.history
+            for row in self._context.membership.roles.history
         ]
         servers = self._network.gossip.lan_servers() or ()
         others = [
@@ -94,7 +94,7 @@ class Recorder:
         self._unconfirmed = {
             name for name in self._unconfirmed - known if self.last_seen.get(name, 0) > oldest_s
         }
-        names = (known | self._unconfirmed) - {self._here} - self._context.roles.current.removed
+        names = (known | self._unconfirmed) - {self._here} - self._context.membership.roles.removed
         ranked = sorted(names, key=lambda n: (n not in self.last_seen, n not in states, n))
         return ranked[: h.DATACENTERS_MAX]
 

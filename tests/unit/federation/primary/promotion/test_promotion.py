@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc import methods
-from proconsul.server.roles import RoleTracker
+from proconsul.server.membership import MembershipTracker
 from proconsul.settings.acl import AclSettings
 from proconsul.state.store import Store
 from proconsul.testing.waiting import until
@@ -260,14 +262,17 @@ async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(
 
 async def test_a_leader_stores_a_removal_that_it_learns_from_another_datacenter() -> None:
     async with leading_server() as server:
-        server.context.roles.learn(roles := Roles().with_removal("dc3", removed=True))
+        server.context.membership.learn(
+            Membership(roles := Roles().with_removal("dc3", removed=True))
+        )
         await until(lambda: server.store.metadata.get(ROLES).value == roles)
 
 
 def test_leader_routines_restart_at_each_promotion_but_not_at_a_removal() -> None:
-    tracker, epochs = RoleTracker(identity("s1"), Store()), []
-    tracker.on_promotion = lambda: epochs.append(tracker.current.latest.epoch)
-    tracker.learn(tracker.current.with_removal("dc3", removed=True))
-    tracker.learn(tracker.current.promoted(Promotion(1, 0, "dc2", "dc1")))
-    tracker.learn(tracker.current.promoted(Promotion(2, 0, "dc2", "dc1", forced=True)))
+    context = SimpleNamespace(config=SimpleNamespace(identity=identity("s1")), store=Store())
+    tracker, epochs = MembershipTracker(context), []
+    tracker.on_promotion = lambda: epochs.append(tracker.roles.latest.epoch)
+    tracker.learn(Membership(tracker.roles.with_removal("dc3", removed=True)))
+    tracker.learn(Membership(tracker.roles.promoted(Promotion(1, 0, "dc2", "dc1"))))
+    tracker.learn(Membership(tracker.roles.promoted(Promotion(2, 0, "dc2", "dc1", forced=True))))
     assert epochs == [1, 2]

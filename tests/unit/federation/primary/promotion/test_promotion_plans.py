@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan, ServerFacts
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.federation.primary.promotion.plan import Planner
@@ -113,7 +114,7 @@ async def test_absent_servers_are_named_and_an_absent_target_refuses() -> None:
 async def test_forcing_the_primary_begins_an_epoch_only_if_it_has_none() -> None:
     servers = Servers("dc2", primary="dc2")
     assert (await servers.plan(force=True)).epoch == 1
-    servers.context.roles.learn(Roles().promoted(Promotion(1, 0, "dc2", "dc1")))
+    servers.context.membership.learn(Membership(Roles().promoted(Promotion(1, 0, "dc2", "dc1"))))
     assert (await servers.plan(force=True)).epoch == 0
 
 

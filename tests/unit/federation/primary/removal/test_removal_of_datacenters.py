@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.states import FederationState
@@ -195,7 +196,7 @@ async def test_a_removal_closes_our_connections_to_the_datacenter(
     async with leading_server() as server:
         closed: list[str] = []
         monkeypatch.setattr(server.network.connections, "disconnect", closed.append)
-        server.context.roles.learn(Roles().with_removal("dc3", removed=True))
+        server.context.membership.learn(Membership(Roles().with_removal("dc3", removed=True)))
         await until(lambda: closed == ["dc3"])
 
 

@@ -1,0 +1,214 @@
+"""The membership record: the datacenters, machines and roots that belong to a federation (ADR 38).
+
+Every server has a copy. Each `merged` is commutative, associative and idempotent, so the copies converge in
+whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in it is secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from enum import StrEnum
+from typing import Any, Protocol, Self, TypeAlias, TypeVar
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import Trust
+from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.system_metadata import Record
+
+
+class Datacenter(Struct, frozen=True, order=True):
+    """What a datacenter says about itself."""
+
+    name: str
+    incarnation: int = 0
+    version_ns: int = 0
+    """The time of `gateways`. Their datacenter raises it with each change, even if its clock goes back."""
+    gateways: bytes = b""
+    """An encoded `FederationState`, or empty."""
+    lists_machines: bool = False
+    """False while it may have unlisted machines from before the record existed."""
+
+    @property
+    def id(self) -> str:
+        return self.name
+
+    def merged(self, other: Datacenter) -> Datacenter:
+        """Returns the later row."""
+        older, newer = sorted((self, other))
+        inherits = older.lists_machines and older.incarnation == newer.incarnation
+        return replace(newer, lists_machines=True) if inherits else newer
+
+
+class ListedMachine(Struct, frozen=True, order=True):
+    """A key that was enrolled under a name. The row never changes."""
+
+    datacenter: str
+    node: str
+    """In lower case."""
+    key_id: str
+    """The SHA-256 of the public key, in hex."""
+    enrolment_id: str
+    """Revocations and tokens refer to this. Agents of older builds change their key, and keep this ID."""
+    roles: tuple[str, ...]
+    incarnation: int = 0
+    """Of its datacenter."""
+    invitation: str = ""
+    enrolled_s: int = 0
+    signer: str = ""
+    """The public key that made `signature`. Both are empty for a machine that an older build enrolled."""
+    signature: str = ""
+
+    @property
+    def id(self) -> str:
+        return f"{self.datacenter}/{self.node}/{self.key_id}"
+
+    def merged(self, other: ListedMachine) -> ListedMachine:
+        """Chooses between two enrolments of the same key."""
+        return max(self, other, key=lambda row: (row.incarnation, row.enrolled_s, row))
+
+
+class Revoked(StrEnum):
+    """The kinds of things that can be revoked."""
+
+    MACHINE = "machine"
+    KEY = "key"
+    SIGNER = "signer"
+    INVITATION = "invitation"
+    TOKEN = "token"
+
+
+class Revocation(Struct, frozen=True, order=True):
+    """Ends something for ever."""
+
+    kind: Revoked
+    subject: str
+    """An enrolment ID, a key ID, or the ID of an invitation or a token, in lower case."""
+    at_s: int = 0
+    reason: str = ""
+
+    @property
+    def id(self) -> str:
+        return f"{self.kind}/{self.subject}"
+
+    def merged(self, other: Revocation) -> Revocation:
+        """Returns the earlier one."""
+        return min(self, other)
+
+
+Row: TypeAlias = Roles | Trust | Datacenter | ListedMachine | Revocation
+
+TRUST = Record("trust", Trust)
+DATACENTERS = Record("datacenter", Datacenter)
+MACHINES = Record("machine", ListedMachine)
+REVOCATIONS = Record("revocation", Revocation)
+_RECORDS: tuple[Record[Any], ...] = (ROLES, TRUST, DATACENTERS, MACHINES, REVOCATIONS)
+KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
+"""Each row of the record is a row of the system metadata, whose key begins with one of these."""
+
+
+class Membership(Struct, frozen=True):
+    """A copy of the record, or a part of one. The keys of the dictionaries are the rows' `id`."""
+
+    roles: Roles = field(default_factory=Roles)
+    trust: Trust = field(default_factory=Trust)
+    datacenters: Mapping[str, Datacenter] = field(default_factory=dict)
+    machines: Mapping[str, ListedMachine] = field(default_factory=dict)
+    revocations: Mapping[str, Revocation] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, *rows: Row) -> Membership:
+        """Returns the record that has only these rows."""
+        roles, trust = Roles(), Trust()
+        for row in rows:
+            if isinstance(row, Roles):
+                roles = roles.merged(row)
+            elif isinstance(row, Trust):
+                trust = trust.merged(row)
+        return cls(
+            roles,
+            trust,
+            _union({}, (row for row in rows if isinstance(row, Datacenter))),
+            _union({}, (row for row in rows if isinstance(row, ListedMachine))),
+            _union({}, (row for row in rows if isinstance(row, Revocation))),
+        )
+
+    @classmethod
+    def decode(cls, rows: Mapping[str, str]) -> Membership:
+        """Reads rows of the system metadata, and skips those of other kinds. Raises `DomainError`."""
+        return cls.of(
+            *(
+                record.decode(value)
+                for record, prefix in zip(_RECORDS, KEY_PREFIXES, strict=True)
+                for key, value in rows.items()
+                if key.startswith(prefix)
+            )
+        )
+
+    def encode(self) -> dict[str, str]:
+        """Returns the rows of the system metadata. Those that end something come first."""
+        rows = {ROLES.key(): ROLES.encode(self.roles)} if self.roles != Roles() else {}
+        rows |= _encode(REVOCATIONS, self.revocations)
+        if self.trust.roots:
+            rows[TRUST.key()] = TRUST.encode(self.trust)
+        return rows | _encode(MACHINES, self.machines) | _encode(DATACENTERS, self.datacenters)
+
+    def merged(self, other: Membership) -> Membership:
+        """Returns what follows from both copies. It never undoes a removal, a revocation or an epoch."""
+        return Membership(
+            self.roles.merged(other.roles),
+            self.trust.merged(other.trust),
+            _union(self.datacenters, other.datacenters.values()),
+            _union(self.machines, other.machines.values()),
+            _union(self.revocations, other.revocations.values()),
+        )
+
+    def revocation(self, kind: Revoked, subject: str) -> Revocation | None:
+        """Returns the revocation of something, if there is one."""
+        return self.revocations.get(f"{kind}/{subject}")
+
+    def datacenter(self, name: str) -> Datacenter | None:
+        """Returns the row of a datacenter's present incarnation. A removed datacenter has none."""
+        row = self.datacenters.get(name)
+        return row if row and self.roles.admits(name, row.incarnation) else None
+
+    def belongs(self, machine: ListedMachine) -> bool:
+        """Returns False if the machine or its key is revoked, or if its datacenter was removed since."""
+        return (
+            self.roles.admits(machine.datacenter, machine.incarnation)
+            and not self.revocation(Revoked.MACHINE, machine.enrolment_id)
+            and not self.revocation(Revoked.KEY, machine.key_id)
+        )
+
+    def members(self, datacenter: str = "", node: str = "") -> list[ListedMachine]:
+        """Returns the machines that belong to the federation, sorted. Empty arguments match all."""
+        return sorted(
+            row
+            for row in self.machines.values()
+            if datacenter in ("", row.datacenter) and node in ("", row.node) and self.belongs(row)
+        )
+
+
+class _Mergeable(Protocol):
+    @property
+    def id(self) -> str: ...
+
+    def merged(self, other: Self) -> Self: ...
+
+
+RowT = TypeVar("RowT", bound=_Mergeable)
+
+
+def _union(ours: Mapping[str, RowT], theirs: Iterable[RowT]) -> Mapping[str, RowT]:
+    """Returns `ours` itself if nothing is new, so that comparing the result costs nothing."""
+    changed: dict[str, RowT] = {}
+    for row in theirs:
+        known = changed.get(row.id) or ours.get(row.id)
+        if known != row and (merged := known.merged(row) if known else row) != known:
+            changed[row.id] = merged
+    return {**ours, **changed} if changed else ours
+
+
+def _encode(record: Record[RowT], rows: Mapping[str, RowT]) -> dict[str, str]:
+    return {record.key(row_id): record.encode(row) for row_id, row in rows.items()}

@@ -1,0 +1,134 @@
+"""One server's copy of the membership record (ADR 38). `federation.membership` exchanges it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from proconsul.cluster import membership_file
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.servers import Requirement
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
+from proconsul.domain.federation.roles import Roles
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.wakeup import Signal
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.federation")
+
+RECHECK_S, RETRY_S = 600.0, 5.0
+
+
+class MembershipTracker:
+    """Merges the server's file, its Raft state and the copies of other servers. It never goes back.
+
+    It also keeps `identity.primary_datacenter` current.
+    """
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context, self._identity = context, context.config.identity
+        self.configured_primary = self._identity.primary_datacenter
+        self.current = Membership()
+        """It is replaced and never changed, so that other threads may read it."""
+        self.changed = Signal()
+        """Fires when `current` changes."""
+        self.on_promotion: Callable[[], None] = lambda: None
+        self._stored: dict[str, str] = {}
+        """The rows in Raft at `_stored_version`."""
+        self._stored_version: object = None
+        self._committing = asyncio.Lock()
+
+    @property
+    def roles(self) -> Roles:
+        return self.current.roles
+
+    @property
+    def is_overridden(self) -> bool:
+        """True if `primary_datacenter` was edited after the last promotion."""
+        return self.roles.latest.primary not in ("", self._identity.primary_datacenter)
+
+    def refresh(self) -> Membership:
+        """Returns the record, including all that this server has applied from its log."""
+        metadata = self._context.store.metadata
+        version = metadata.last_write(), metadata.version().watch.generation
+        if version != self._stored_version:
+            before, self._stored = self._stored, metadata.with_prefix(KEY_PREFIXES)
+            self._stored_version = version
+            self.learn(Membership.decode(dict(self._stored.items() - before.items())))
+        return self.current
+
+    def learn(self, other: Membership) -> None:
+        """Merges a copy, which must have been committed in some datacenter."""
+        before, merged = self.current, self.current.merged(other)
+        if merged == before:
+            return
+        self.current = merged
+        latest, primary = self.roles.latest, self.roles.primary(self.configured_primary)
+        if latest != before.roles.latest or primary != self._identity.primary_datacenter:
+            self._identity.primary_datacenter = primary
+            log.warning(
+                "the primary datacenter is %s: epoch=%d promoted=%s primary_datacenter=%s",
+                primary, latest.epoch, latest.primary, self.configured_primary,
+            )  # fmt: skip
+            self.on_promotion()
+        self.changed.fire()
+
+    async def next_change(self, known: Membership, timeout_s: float = RECHECK_S) -> None:
+        """Returns once the record is not `known` any more, or after the timeout."""
+        if self.current is known:
+            await self.changed.wait(timeout_s)
+
+    def storable(self, record: Membership) -> dict[str, str]:
+        """Returns the rows that belong into Raft.
+
+        Without the managed CA, these are only the roles: any row keeps servers of Consul 1.8 out.
+        """
+        is_managed = self._context.config.agent_ca.enabled
+        return (record if is_managed else Membership(record.roles)).encode()
+
+    async def commit(self, *rows: Row) -> Membership:
+        """Merges rows into the record on the leader, and returns the result.
+
+        It also commits all that was learned from others. Each row is one entry of the log, in the order of
+        `Membership.encode`. Raises Raft's errors, and `DomainError` beside a server of Consul.
+        """
+        context, added = self._context, Membership.of(*rows)
+        async with self._committing:
+            for key, value in self.storable(self.refresh().merged(added)).items():
+                if self._stored.get(key) != value:
+                    self._check_servers()
+                    await context.set_metadata(key, value)
+        self.learn(added)
+        return self.refresh()
+
+    def _check_servers(self) -> None:
+        needed = [Requirement("the membership record", Capability.RECORDS)]
+        problem = self._context.raft_servers().unstorable(needed)
+        if problem and not self._context.store.metadata.has_records():
+            raise DomainError(problem)
+
+    async def follow_log(self) -> None:
+        """Follows the rows in Raft until it is cancelled."""
+        while True:
+            self.refresh()
+            await next_change((self._context.store.metadata.version().watch,))
+
+    async def keep_file(self, data_dir: Path) -> None:
+        """Saves the record after each change, until it is cancelled."""
+        saved = Membership()
+        while True:
+            if (record := self.current) != saved:
+                try:
+                    await asyncio.to_thread(membership_file.write, data_dir, record)
+                except OSError as error:
+                    log.error("failed to save the membership record, will retry: %s", error)
+                    await asyncio.sleep(RETRY_S)
+                    continue
+                saved = record
+            await self.next_change(record)
