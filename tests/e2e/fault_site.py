@@ -141,7 +141,6 @@ class Operator:
             r"restart the \w+ as `proconsul (.*?)`": self._restart_proxy,
             r"`systemctl restart proconsul`": self._restart_agents,
             r"`timedatectl set-ntp true`": self._set_clocks,
-            r"restart the agents of the sidecars in its datacenter": self._restart_clients,
             r"install the result as `cert_file` and `key_file`": self._install_certificate,
             r"allow TCP from the gateways of (dc\d) to ([\d.]+):(\d+)": self._open_gateway,
             r"allow TCP from ([\d.]+) to the RPC port of the servers of (dc\d)": self._open_servers,
@@ -155,7 +154,7 @@ class Operator:
         remedies = re.findall(r"\n  what to do: (.*(?:\n +If .*)*)", done.stdout) or [done.stderr]
         remedy = remedies[-1 if "mesh why" in line else 0]
         sentences = re.split(r"\.\s+(?=[A-Z])", remedy)
-        alternatives = ("If ", "Otherwise ", "To narrow")
+        alternatives = ("If ", "Otherwise ")
         text = ". ".join(
             s for s in sentences if s.startswith(self._finds) or not s.startswith(alternatives)
         )
@@ -212,10 +211,6 @@ class Operator:
         self._hosts = [host for host in self._hosts if (self._site.files(host) / "ahead").exists()]
         for host in self._hosts:
             (self._site.files(host) / "ahead").unlink()
-
-    def _restart_clients(self) -> None:
-        self._hosts = self._world.clients(self._hosts[0].datacenter.name)
-        self._restart_agents()
 
     def _install_certificate(self) -> None:
         directory = self._world.pki.ca_file.parent

@@ -190,7 +190,7 @@ COMMON = (
     Fault(wrong_wan_address, "dc2-g1", (SILENT, OUTSIDE), (SILENT, OK), "dc1", "dc2", "If the WAN address"),
     Fault(revoke_service_read, "dc2-g1", (TOKEN, TOKEN), (TOKEN, ANY), "dc1"),
     Fault(kill_agent, "dc2-s1", (SERVERS, ANY), (SERVERS, "no-answer"), finds="If the servers are down"),
-    Fault(advance_clock, "dc2-s1", ("clock-skew",) * 2, ("clock-skew",) * 2, BOTH, finds="If a server's"),
+    Fault(advance_clock, "dc2-s1", ("clock-skew",) * 2, ("clock-skew",) * 2, BOTH),
     Fault(fail_first_join, "dc2-s1", (KEY, KEY), (ANY, "403"), asks="dc2"),
 )
 OTHERS = (
@@ -198,8 +198,8 @@ OTHERS = (
     Fault(kill_envoy, "dc2-c1", (OK, OK), ("unhealthy", "proxy-down"), BOTH),
     Fault(freeze_envoy, "dc2-c1", (OK, OK), ("proxy-silent",) * 2, BOTH, finds="If the proxy"),
     Fault(kill_agent, "dc2-c1", (OK, OK), ("unhealthy", ANY), "dc1"),
-    Fault(kill_envoy, "dc1-g1", (REFUSED, SILENT), (REFUSED, SILENT), BOTH, "dc2", "To narrow"),
-    Fault(freeze_envoy, "dc2-g1", (SILENT, HUNG), (SILENT, HUNG), BOTH, finds="To narrow"),
+    Fault(kill_envoy, "dc1-g1", (REFUSED, SILENT), (REFUSED, SILENT), BOTH, "dc2", "If you cannot tell"),
+    Fault(freeze_envoy, "dc2-g1", (SILENT, HUNG), (SILENT, HUNG), BOTH, finds="If you cannot tell"),
     Fault(freeze_envoy, "dc1-g1", (HUNG, SILENT), (HUNG, SILENT), BOTH, "dc2", "If the gateway is down"),
     Fault(kill_agent, "dc2-g1", (AGENT, AGENT), (AGENT, AGENT), "dc2"),
     Fault(wrong_wan_address, "dc1-g1", (OUTSIDE, SILENT), (OK, SILENT), "dc2", finds="If the WAN address"),

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.federation.remedies import remedy_text, restart_agent
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
-from proconsul.federation.status.faults import restart_agent
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
 
@@ -53,7 +53,8 @@ def _repair(rows: InstanceRows) -> str:
     for row in rows[:DETAILS_MAX]:
         failing = [check for check in row.checks or () if check.status == catalog.CRITICAL]
         if any(check.check_id == catalog.SERF_CHECK_ID for check in failing):
-            return f"Its agent is down: {restart_agent([row.node.node])}."
+            restart = restart_agent(row.node.datacenter, [row.node.node])
+            return f"Its agent is down: {remedy_text(restart)}."
         if row.service.kind and any(check.type == "tcp" and check.service_id for check in failing):
             return f"Its Envoy does not listen: {restart_sidecars([row])}."
     return _REPAIR

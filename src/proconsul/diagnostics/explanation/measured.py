@@ -26,11 +26,12 @@ from proconsul.domain.base import prepared
 from proconsul.domain.catalog.types import CONNECT_PROXY
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
+from proconsul.domain.federation.remedies import look_there, remedy_text, restart_agent
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.faults import clock_skew, look_there, restart_agent
+from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.mesh.envoy.names import service_sni
@@ -93,7 +94,9 @@ def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
         else ""
     ):
         reason = f"{hop.reason} {here} allows it, but {there} cannot replicate: {shortened(error)}"
-        return hop.fails("replication", reason, f"For the remedy: {look_there(there)}.")
+        return hop.fails(
+            "replication", reason, f"For the remedy: {remedy_text(look_there(there))}."
+        )
     return hop
 
 
@@ -135,10 +138,10 @@ def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
     for name in dict.fromkeys(datacenters):
         found = facts.get(methods.STATUS_CLOCK, DCSpecificRequest(datacenter=name))
         if not found.error:
-            ahead_s.append((found.response.node, found.response.unix_s - found.received_at))
-    for (ours, our_s), (theirs, their_s) in combinations([*ahead_s, (facts.node, 0.0)], 2):
+            ahead_s.append(((name, found.response.node), found.response.unix_s - found.received_at))
+    for (ours, our_s), (theirs, their_s) in combinations([*ahead_s, (("", facts.node), 0.0)], 2):
         if skew := clock_skew(ours, theirs, their_s - our_s):
-            problem = Problem.from_text(skew.cause.value, skew.reason, skew.remedy)
+            problem = Problem.from_text(skew.cause.value, skew.reason, remedy_text(skew.remedy))
             yield Hop("clocks", datacenters[-1]).unknown(
                 problem.cause, problem.reason, problem.remedy
             )
@@ -261,5 +264,7 @@ def _dial(
             nodes = [row.node.node for row in proxies[:DIALS_MAX]] or ["its node"]
             reason = f"The proxy behind {address} has no valid certificate: {error}"
             return conclude(
-                "leaf-invalid", reason, f"For a new certificate: {restart_agent(nodes)}."
+                "leaf-invalid",
+                reason,
+                f"For a new certificate: {remedy_text(restart_agent('', nodes))}.",
             )

@@ -16,6 +16,14 @@ from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError, AclNotFoundError, NoLeaderError
+from proconsul.domain.federation.remedies import (
+    SECRET,
+    Machines,
+    Remedy,
+    investigate,
+    remedy_text,
+    run,
+)
 from proconsul.federation.status.reports import Probe
 from proconsul.net import tls_errors as tls
 from proconsul.net.tcp import ConnectError
@@ -130,7 +138,7 @@ class Failure(Struct, frozen=True):
     hop: DialStage
     cause: Cause
     reason: str
-    remedy: str = ""
+    remedy: Remedy = ()
     gateway: str = ""
     needed: str = ""
     offered: tuple[str, ...] = ()
@@ -149,7 +157,8 @@ class Failure(Struct, frozen=True):
             part=_PARTS.get(self.cause, self.hop.value),
             cause=self.cause.value,
             reason=self.reason,
-            remedy=self.remedy,
+            remedy=remedy_text(self.remedy),
+            steps=self.remedy,
             gateway=self.gateway,
             needed_name=self.needed,
             offered_names=self.offered,
@@ -192,21 +201,25 @@ def failure_of(error: BaseException) -> Failure:
 def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
     if isinstance(error.__cause__, socket.gaierror):
         remedy = "correct the gateway's address, its record in DNS, or the resolver of this server"
-        return Failure(DialStage.DIAL, Cause.UNRESOLVED, reason, remedy, gateway)
+        return Failure(DialStage.DIAL, Cause.UNRESOLVED, reason, investigate(remedy), gateway)
     if error.refused:
         return Failure(
             DialStage.DIAL,
             Cause.GATEWAY_REFUSED,
             reason,
-            "nothing listens there: start the gateway (its Envoy), or correct its registered "
-            "address and port",
+            investigate(
+                "nothing listens there: start the gateway (its Envoy), or correct its registered "
+                "address and port"
+            ),
             gateway,
         )
     return Failure(
         DialStage.DIAL,
         Cause.GATEWAY_SILENT,
         reason,
-        "check that the host is up, and that no firewall or missing route drops the packets",
+        investigate(
+            "check that the host is up, and that no firewall or missing route drops the packets"
+        ),
         gateway,
     )
 
@@ -215,17 +228,21 @@ def _of_tls(error: tls.TlsError, hop: DialStage, reason: str, gateway: str) -> F
     if isinstance(error, tls.TlsNameError):
         remedy = f"issue that server a certificate with the name {error.needed!r}"
         names = error.needed, error.offered
-        return Failure(DialStage.TLS, Cause.MISSING_NAME, reason, remedy, gateway, *names)
+        return Failure(
+            DialStage.TLS, Cause.MISSING_NAME, reason, investigate(remedy), gateway, *names
+        )
     if type(error) in _TLS_CAUSES:
         cause, remedy = _TLS_CAUSES[type(error)]
         hop = DialStage.ALPN if cause is Cause.NO_COMMON_PROTOCOL else DialStage.TLS
-        return Failure(hop, cause, reason, remedy, gateway)
+        return Failure(hop, cause, reason, investigate(remedy), gateway)
     # The peer may reject our certificate after the handshake. The hop is still TLS, not RPC.
     hop = DialStage.TLS if hop is DialStage.RPC else hop
     if isinstance(error, tls.TlsEofError | tls.TlsTimeoutError):
         timed_out = isinstance(error, tls.TlsTimeoutError)
-        return Failure(hop, Cause.BEYOND_GATEWAY, reason, "", gateway, timed_out=timed_out)
-    return Failure(hop, Cause.NOT_TLS, reason, "check that a mesh gateway listens there", gateway)
+        return Failure(hop, Cause.BEYOND_GATEWAY, reason, (), gateway, timed_out=timed_out)
+    return Failure(
+        hop, Cause.NOT_TLS, reason, investigate("check that a mesh gateway listens there"), gateway
+    )
 
 
 def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
@@ -244,13 +261,14 @@ def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool
         f"datacenter {primary} does not allow us to {access} federation states: {reason}; {problem}"
     )
     rules = " ".join(TOKEN_RULES.split("`")[1::2])
-    remedy += (
-        f". For a new token: on a server of {primary}, run `proconsul acl policy create -name "
-        f"replication-{here} -rules '{rules}'` and "
-        f"`proconsul acl token create -policy-name replication-{here}`; "
-        f"on every server of {here}, run `proconsul acl set-agent-token replication <SecretID>`"
+    policy = f"replication-{here}"
+    steps = (
+        *investigate(remedy),
+        *run(primary, "acl", "policy", "create", "-name", policy, "-rules", rules),
+        *run(primary, "acl", "token", "create", "-policy-name", policy),
+        *run(here, "acl", "set-agent-token", "replication", SECRET, machines=Machines.EVERY_SERVER),
     )
-    return Failure(DialStage.ACL, Cause.ACL, reason, remedy)
+    return Failure(DialStage.ACL, Cause.ACL, reason, steps)
 
 
 def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> Failure:
@@ -262,17 +280,21 @@ def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> 
             else "give this server a replication token (`acl.tokens.replication`) with "
             f"{TOKEN_RULES} in the primary datacenter"
         )
-        return Failure(DialStage.ACL, Cause.ACL, reason, remedy, gateway)
+        return Failure(DialStage.ACL, Cause.ACL, reason, investigate(remedy), gateway)
     if isinstance(error, NoLeaderError):
         return Failure(
             DialStage.RPC,
             Cause.NO_LEADER,
             reason,
-            "the datacenter has no leader: look at its servers",
+            investigate("the datacenter has no leader: look at its servers"),
         )
     if isinstance(error, DeadlineError | TimeoutError):
         return Failure(
-            hop, Cause.RPC, reason or "no answer in time", "check the server's load", timed_out=True
+            hop,
+            Cause.RPC,
+            reason or "no answer in time",
+            investigate("check the server's load"),
+            timed_out=True,
         )
-    remedy = "" if isinstance(error, RemoteError) else "look at the server's log"
-    return Failure(hop, Cause.RPC, reason, remedy, gateway)
+    steps = () if isinstance(error, RemoteError) else investigate("look at the server's log")
+    return Failure(hop, Cause.RPC, reason, steps, gateway)

@@ -14,6 +14,12 @@ from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.federation.remedies import (
+    investigate,
+    look_there,
+    restart_agent,
+    wait,
+)
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
@@ -208,7 +214,7 @@ class DatacenterStatus:
         )
         if cause is Cause.RPC:
             reason = f"the route back from {name} could not be checked in time"
-        return Failure(DialStage.SNI, Cause.NO_RETURN_ROUTE, reason, faults.look_there(name))
+        return Failure(DialStage.SNI, Cause.NO_RETURN_ROUTE, reason, look_there(name))
 
     def _diagnose(
         self, home: DatacenterStatus, direct: Sequence[tuple[Gateway, ProbeOutcome]]
@@ -249,7 +255,9 @@ class DatacenterStatus:
             return replace(failure, reason=f"{failure.reason}; {why}")
         if local:
             why += "; it answers when asked directly"
-            remedy = "its Envoy runs, so correct its check or its registration, or wait for its next check"
+            remedy = investigate(
+                "its Envoy runs, so correct its check or its registration, or wait for its next check"
+            )
         return Failure(DialStage.NO_GATEWAY, Cause.NO_GATEWAY, why, remedy)
 
     def _verdict(self, home: DatacenterStatus) -> Failure | None:
@@ -260,9 +268,7 @@ class DatacenterStatus:
         failure = failure or failure_of(NoLeaderError())
         down = [m.node for m, o in zip(self._members, self._servers, strict=True) if not o.is_ok]
         if failure.cause is Cause.NO_LEADER and down:
-            return replace(
-                failure, remedy=f"a quorum needs more servers: {faults.restart_agent(down)}"
-            )
+            return replace(failure, remedy=restart_agent(self._name, down))
         if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
             return failure
         join_error = server.join_errors.get(self._name, "")
@@ -285,17 +291,14 @@ class DatacenterStatus:
             return self._local_failure(home)
         if self._members:
             if failure.cause is Cause.RPC:
-                remedy = (
-                    "new connections work, so ask again in a few seconds. If it stays, read the log"
-                )
-                failure = replace(failure, remedy=remedy)
+                failure = replace(failure, remedy=wait("new connections work"))
             return (self._uses_gateways and self._local_failure(home)) or failure
         return Failure(
             DialStage.UNKNOWN_DATACENTER,
             Cause.UNKNOWN_DATACENTER,
             f"no server of {self._name} is in the WAN pool"
             + (f": {join_error}" if join_error else ""),
-            f"its servers have not joined yet, or were forgotten: {faults.look_there(self._name)}",
+            look_there(self._name),
         )
 
     def _problems(self, home: DatacenterStatus) -> Iterator[Failure | None]:
@@ -312,7 +315,8 @@ class DatacenterStatus:
             if outcome.failure and outcome.failure.cause is Cause.GATEWAY_TOKEN:
                 yield outcome.failure
         for member, outcome in zip(self._members, self._servers, strict=True):
-            yield faults.clock_skew(self._server.node, member.node, outcome.clock_ahead_s)
+            ours = home._name, self._server.node
+            yield faults.clock_skew(ours, (self._name, member.node), outcome.clock_ahead_s)
 
 
 def _is_local(gateway: Gateway) -> bool:

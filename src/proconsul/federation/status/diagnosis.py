@@ -13,15 +13,21 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from proconsul.domain.federation.gateway_banner import Banner
-from proconsul.domain.federation.states import exposed
-from proconsul.federation.status.causes import Cause, Failure, Suspect, is_silent
-from proconsul.federation.status.faults import (
-    GatewayGroup,
-    enrol_again,
+from proconsul.domain.federation.remedies import (
+    WAN_ADDRESS,
+    Action,
+    Machines,
+    Remedy,
+    Step,
+    allow_tcp,
+    investigate,
     look_there,
-    reissue,
+    provided,
     restart_agent,
 )
+from proconsul.domain.federation.states import exposed
+from proconsul.federation.status.causes import Cause, Failure, Suspect, is_silent
+from proconsul.federation.status.faults import GatewayGroup, reissue, renew
 from proconsul.federation.status.probe import ProbeOutcome
 from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.rpc.dialer import DialStage
@@ -52,25 +58,25 @@ def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> 
     if failure is None:
         return None
     if failure.cause is Cause.GATEWAY_REFUSED:
-        hint = "If it runs, correct -address, or read its log and its agent's: it may wait for a valid token"
-        return replace(failure, remedy=f"nothing listens there: {group.restart()}. {hint}")
+        hint = "correct -address, or read its log and its agent's: it may wait for a valid token"
+        return replace(failure, remedy=group.restart() + provided("it runs", investigate(hint)))
     if ours.is_managed and failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
-        remedy = enrol_again("the server with that certificate", ours.datacenter)
-        return replace(failure, remedy=remedy)
+        return replace(failure, remedy=investigate("see the server with that certificate"))
     if not is_silent(failure):
         return failure
     if failure.timed_out and not outcome.banner:
         return replace(
             failure,
             cause=Cause.GATEWAY_SILENT,
-            reason=f"the local gateway {gateway} accepts connections, but answers none ({failure.reason})",
-            remedy=f"its Envoy hangs or is overloaded, so restart it: {group.restart()}",
+            reason=f"the local gateway {gateway} accepts connections, but answers none ({failure.reason}): "
+            "its Envoy hangs or is overloaded",
+            remedy=group.restart(),
         )
-    remedy = (
-        f"allow TCP from {gateway.address[0]} to the RPC port of the servers of {ours.datacenter}"
-    )
+    name = ours.datacenter
+    remedy = allow_tcp(name, gateway.address[0], f"the RPC port of the servers of {name}")
     if not outcome.banner:
-        remedy += f". If that is open, check the gateway's agent and token; {group.restart()}"
+        check = investigate("check the gateway's agent and token")
+        remedy += provided("that is open", check + group.restart())
     return replace(
         failure,
         hop=DialStage.SNI,
@@ -115,7 +121,7 @@ class Diagnosis:
         if failure is None:
             return None
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
-            return replace(failure, remedy=enrol_again(self.node, self.here))
+            return replace(failure, remedy=renew(self.here, self.node))
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
             return replace(failure, remedy=look_there(name))
         if gateway.source is not GatewaySource.CATALOG and failure.hop is DialStage.DIAL:
@@ -137,23 +143,30 @@ class Diagnosis:
                 failure,
                 cause=Cause.GATEWAY_LACKS_ROUTE,
                 reason=f"the local gateway {gateway} works, but no gateway of {name} is known here",
-                remedy=f"{self.theirs.restart()}. If it runs, replication fails: {look_there(name)}",
+                remedy=self.theirs.restart() + provided("it runs", look_there(name)),
             )
         return self._between_gateways(failure, gateway)
 
-    def _first_contact(self, gateway: Gateway) -> str:
+    def _first_contact(self, gateway: Gateway) -> Remedy:
+        name = self.theirs.datacenter
+        correct = Step(
+            Action.SET_PRIMARY_GATEWAYS, self.here, (), (WAN_ADDRESS,), Machines.EVERY_SERVER
+        )
+        opening = allow_tcp(name, f"the servers of {self.here}", str(gateway))
         return (
-            f"{look_there(self.theirs.datacenter)}. If its gateway works there, correct {gateway} in "
-            f"`primary_gateways` or -wan-address, or allow TCP from the servers of {self.here} to it"
+            *look_there(name),
+            *provided(f"its gateway works there, but not at {gateway}", (correct,)),
+            *provided("a firewall is closed", opening),
         )
 
     def _no_servers(self, failure: Failure) -> Failure:
+        name = self.theirs.datacenter
         return replace(
             failure,
             cause=Cause.REMOTE_SERVERS_UNREACHABLE,
             reason=f"{self.theirs.name} listens, but no server answers through it ({failure.reason})",
-            remedy=f"If the servers are down or hang: {restart_agent(self.servers)}. "
-            f"If they run, their gateway cannot reach them: {look_there(self.theirs.datacenter)}",
+            remedy=provided("the servers are down or hang", restart_agent(name, self.servers))
+            + provided("they run, but their gateway cannot reach them", look_there(name)),
         )
 
     def _between_gateways(self, failure: Failure, gateway: Gateway) -> Failure:
@@ -165,8 +178,8 @@ class Diagnosis:
                 cause=Cause.GATEWAY_LACKS_ROUTE,
                 reason=f"{works}, and {theirs.name} answers this server at {reached}, but not the local "
                 "gateway: a firewall is closed between them, or the local gateway's routes are old",
-                remedy=f"{theirs.remedies([Suspect.FIREWALL], self.here)}. "
-                "Otherwise read the log of the local gateway's agent",
+                remedy=theirs.remedies([Suspect.FIREWALL], self.here)
+                + provided("it is open", investigate("read the log of the local gateway's agent")),
                 suspects=(Suspect.FIREWALL, Suspect.OLD_ROUTES),
             )
         failures = [outcome.failure for _, outcome in self.direct if outcome.failure]
@@ -187,7 +200,7 @@ class Diagnosis:
             reason += ". From here, these look alike: " + "; ".join(
                 _SUSPICIONS[s] for s in suspects
             )
-            remedy = f"To narrow it down: {look_there(theirs.datacenter)}. "
+            remedy = provided("you cannot tell which", look_there(theirs.datacenter))
             remedy += theirs.remedies(suspects, self.here)
         cause = Cause.REMOTE_GATEWAY_UNREACHABLE
         return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
@@ -196,11 +209,14 @@ class Diagnosis:
         """`through` are the diagnosed probes of the gateways on the route, ours first."""
         name = self.theirs.datacenter
         if failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
-            holder = (self.node, self.here) if failure.cause in _OUR_CERTIFICATE else (node, name)
+            holder = (self.here, self.node) if failure.cause in _OUR_CERTIFICATE else (name, node)
             if self.theirs.is_managed:
-                return replace(failure, remedy=enrol_again(*holder))
-            return replace(failure, remedy=f"{failure.remedy}. {reissue(*holder)}")
-        remedy = f"{restart_agent([node])}. If it is running, check that its RPC port is open"
+                return replace(failure, remedy=renew(*holder))
+            return replace(failure, remedy=failure.remedy + reissue(*holder))
+        check = "check that its RPC port is open"
+        if through:
+            check += f" for the gateways of {name}, and that it is in the catalog there"
+        remedy = restart_agent(name, [node]) + provided("it is running", investigate(check))
         if not is_silent(failure) and failure.hop is not DialStage.DIAL:
             return failure
         if not through:
@@ -213,5 +229,5 @@ class Diagnosis:
             cause=Cause.SERVER_DOWN,
             reason=f"the server {node} does not answer through the gateways, although other "
             f"servers of {name} do",
-            remedy=f"{remedy} for the gateways of {name}, and that it is in the catalog there",
+            remedy=remedy,
         )

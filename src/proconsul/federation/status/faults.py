@@ -1,37 +1,46 @@
 """The faults that a diagnosis can find, each with its explanation and a remedy that can be typed.
 
-A remedy names the machine before the command, and has `<...>` for values that only the operator knows.
-Names come from registrations, so commands quote them for the shell. This module decides nothing.
+This module decides nothing.
 """
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CRITICAL, MESH_GATEWAY, SERF_CHECK_ID, CheckServiceNode
 from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.federation.remedies import (
+    LAN_ADDRESS,
+    SECRET_FILE,
+    WAN_ADDRESS,
+    Action,
+    Machines,
+    Remedy,
+    Step,
+    allow_tcp,
+    enrol_again,
+    provided,
+    restart_agent,
+    run,
+    wait,
+)
 from proconsul.federation.status.causes import Cause, Failure, Suspect
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.address import host_port
 
 SKEW_S_MAX = 30.0
 """Half of the minute by which the mesh's certificates are backdated (`pki.ca.BACKDATE`)."""
-_UNIT_FILE = "/etc/systemd/system/proconsul-gateway.service.d/10-setup.conf"
-_TOKEN_FILE = "/etc/proconsul/tokens/gateway"
-_RESTART_UNIT = "`systemctl restart proconsul-gateway`"
-
-
-def restart_agent(nodes: Sequence[str]) -> str:
-    """Returns the remedy for agents that are dead or hang."""
-    return f"on {' and '.join(nodes) or 'its servers'}, run `systemctl restart proconsul`"
-
-
-def look_there(datacenter: str) -> str:
-    """Returns the remedy for a fault about which only the other datacenter knows more."""
-    return f"on a server of {datacenter}, run `proconsul federation status`"
+_GATEWAY_COMMAND = (
+    "proconsul",
+    "connect",
+    "envoy",
+    "-gateway=mesh",
+    "-register",
+    "-expose-servers",
+)
 
 
 class GatewayGroup(Struct, frozen=True):
@@ -44,7 +53,7 @@ class GatewayGroup(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        nodes = " or ".join(row.node.node for row in self.rows)
+        nodes = " or ".join(self.nodes)
         return f"the gateway of {self.datacenter}" + (f" on {nodes}" if nodes else "")
 
     @property
@@ -60,58 +69,60 @@ class GatewayGroup(Struct, frozen=True):
             for row in self.rows
         )
 
-    def restart(self, *, wan: str = "", new_token: bool = False, exposes: bool = True) -> str:
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return tuple(row.node.node for row in self.rows)
+
+    def restart(self, *, wan: str = "", new_token: bool = False, exposes: bool = True) -> Remedy:
         """Returns the remedy that restarts these gateways. `exposes=False` adds -expose-servers."""
-        nodes = [row.node.node for row in self.rows]
-        steps = [restart_agent(nodes)] * self.has_lost_agents
-        if self.is_managed and nodes:
-            flag = f"-wan-address {wan}" if wan else "" if exposes else "-expose-servers"
-            change = (
-                f"set `{flag}` in {_UNIT_FILE}, run `systemctl daemon-reload`, and " if flag else ""
+        step = Step(Action.RESTART_GATEWAY, self.datacenter, self.nodes, (), Machines.THE_GATEWAY)
+        first = restart_agent(self.datacenter, self.nodes) if self.has_lost_agents else ()
+        if not self.is_managed:
+            return (*first, *self._commands(wan, ("-token-file", SECRET_FILE) if new_token else ()))
+        if not self.rows:
+            argv = ("proconsul", "federation", "invite", self.datacenter, "-role", "gateway")
+            add = replace(step, action=Action.ADD_GATEWAY, argv=argv, condition="there is none yet")
+            return step, add
+        if new_token:
+            first += (replace(step, action=Action.SET_GATEWAY_TOKEN),)
+        elif wan or not exposes:
+            flag = ("-wan-address", wan) if wan else ("-expose-servers",)
+            first += (replace(step, action=Action.SET_GATEWAY_FLAG, argv=flag),)
+        return (*first, step)
+
+    def _commands(self, wan: str, flags: tuple[str, ...]) -> Iterator[Step]:
+        step = Step(Action.RUN_GATEWAY, self.datacenter, machines=Machines.THE_GATEWAY)
+        command = (*_GATEWAY_COMMAND, *flags)
+        if not self.rows:
+            yield replace(
+                step, argv=(*command, "-address", LAN_ADDRESS, "-wan-address", WAN_ADDRESS)
             )
-            if new_token:
-                change = f"write the SecretID to {_TOKEN_FILE}, and "
-            return "; ".join([*steps, f"on {' and '.join(nodes)}, {change}run {_RESTART_UNIT}"])
-        if self.is_managed:
-            return (
-                f"on the gateway of {self.datacenter}, run {_RESTART_UNIT}. If there is none yet: run "
-                f"`proconsul federation invite {shlex.quote(self.datacenter)} -role gateway`; on a new "
-                "machine, run `proconsul setup -join -` with that line"
-            )
-        flags = " -token-file <file with the SecretID>" if new_token else ""
-        command = f"proconsul connect envoy -gateway=mesh -register -expose-servers{flags}"
         for row in self.rows:
             service = row.service
             lan, registered = (host_port(row.best_address(wan=w)) for w in (False, True))
             proxy_id = ("-proxy-id", service.id) if service.id != service.service else ()
-            words = shlex.join(("-service", service.service, *proxy_id, "-address", lan))
-            steps.append(
-                f"on {row.node.node}, restart the gateway as "
-                f"`{command} {words} -wan-address {wan or shlex.quote(registered)}` "
-                "(under systemd, by its unit proconsul-gateway)"
-            )
-        return "; ".join(steps) or (
-            f"start the gateway of {self.datacenter} as "
-            f"`{command} -address <LAN address>:<port> -wan-address <WAN address>:<port>`"
-        )
+            addresses = "-address", lan, "-wan-address", wan or registered
+            argv = (*command, "-service", service.service, *proxy_id, *addresses)
+            yield replace(step, nodes=(row.node.node,), argv=argv)
 
-    def remedies(self, suspects: Sequence[Suspect], caller: str) -> str:
-        """Returns a sentence for each reason why the gateways of `caller` may not get through."""
-        sentences = {
-            Suspect.WAN_ADDRESS: f"If the WAN address is wrong: {self.restart(wan='<WAN address>:<port>')}",
-            Suspect.FIREWALL: f"If a firewall is closed: allow TCP from the gateways of {caller} "
-            f"to {self.wan_addresses}",
-            Suspect.GATEWAY_DOWN: f"If the gateway is down or hangs: {self.restart()}",
-            Suspect.SERVERS_DOWN: f"If the servers of {self.datacenter} are down: start them",
+    def remedies(self, suspects: Sequence[Suspect], caller: str) -> Remedy:
+        """Returns an alternative for each reason why the gateways of `caller` may not get through."""
+        name = self.datacenter
+        opening = allow_tcp(name, f"the gateways of {caller}", self.wan_addresses)
+        alternatives = {
+            Suspect.WAN_ADDRESS: ("the WAN address is wrong", self.restart(wan=WAN_ADDRESS)),
+            Suspect.FIREWALL: ("a firewall is closed", opening),
+            Suspect.GATEWAY_DOWN: ("the gateway is down or hangs", self.restart()),
+            Suspect.SERVERS_DOWN: (f"the servers of {name} are down", restart_agent(name, ())),
         }
-        return ". ".join(sentences[suspect] for suspect in suspects)
+        return tuple(step for suspect in suspects for step in provided(*alternatives[suspect]))
 
     def lost_agent(self) -> Failure:
         reason = (
             f"{self.name} has lost its agent, so its Envoy gets no updates, and the servers and "
             f"sidecars of {self.datacenter} do not use it"
         )
-        remedy = restart_agent([row.node.node for row in self.rows])
+        remedy = restart_agent(self.datacenter, self.nodes)
         return Failure(
             DialStage.NO_GATEWAY,
             Cause.GATEWAY_AGENT_DOWN,
@@ -138,12 +149,12 @@ class GatewayGroup(Struct, frozen=True):
             if banner is Banner.TOKEN_LACKS_READ
             else "was deleted or lacks service:write, so its routes are not updated any more"
         )
-        service = shlex.quote(self.rows[0].service.service if self.rows else MESH_GATEWAY)
+        service = self.rows[0].service.service if self.rows else MESH_GATEWAY
         return Failure(
             DialStage.SNI,
             Cause.GATEWAY_TOKEN,
             f"{self.name} runs, but its token {problem}",
-            f"on a server of the primary, run `proconsul acl token create -service-identity {service}`; "
+            run("", "acl", "token", "create", "-service-identity", service)
             + self.restart(new_token=True),
             gateway_of=self.datacenter,
         )
@@ -181,42 +192,36 @@ def gossip_keys_differ(here: str, there: str, primary: str) -> Failure:
         DialStage.UNKNOWN_DATACENTER,
         Cause.GOSSIP_KEY,
         f"the servers of {here} and {there} connect, but cannot decrypt each other's gossip",
-        f"on a server of {primary}, run `proconsul keyring -list -local-only`; on every agent of "
-        f"{wrong}, set `encrypt` to that key, delete `serf/*.keyring` in the data directory, and run "
-        "`systemctl restart proconsul`",
+        (
+            *run(primary, "keyring", "-list", "-local-only"),
+            Step(Action.SET_GOSSIP_KEY, wrong, machines=Machines.EVERY_AGENT),
+        ),
     )
 
 
-def clock_skew(ours: str, theirs: str, ahead_s: float) -> Failure | None:
-    """Returns a failure if the clock of the node `theirs` is too far ahead of ours, or behind it."""
+def clock_skew(ours: tuple[str, str], theirs: tuple[str, str], ahead_s: float) -> Failure | None:
+    """Returns a failure if their clock is too far from ours. Both are given as (datacenter, node)."""
     if abs(ahead_s) <= SKEW_S_MAX:
         return None
     return Failure(
         DialStage.TLS,
         Cause.CLOCK_SKEW,
-        f"the clock of {theirs} is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} that "
-        f"of {ours}. Beyond 60 s, sidecars refuse new certificates as not yet valid",
-        f"on {ours} and {theirs}, run `timedatectl set-ntp true`, and likewise on the other machines. "
-        "If a server's clock was ahead, restart the agents of the sidecars in its datacenter, which "
-        "then get new certificates",
+        f"the clock of {theirs[1]} is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} "
+        f"that of {ours[1]}. Beyond 60 s, sidecars refuse new certificates as not yet valid",
+        tuple(Step(Action.SET_CLOCK, datacenter, (node,)) for datacenter, node in (ours, theirs)),
     )
 
 
-def enrol_again(node: str, datacenter: str) -> str:
-    """Returns the remedy for a server whose certificate from the managed CA is not accepted."""
+def renew(datacenter: str, node: str, role: str = "server") -> Remedy:
+    """Returns the remedy for a machine whose certificate from the managed CA is not accepted."""
     return (
-        f"compare the clocks; on {node}, run `journalctl -u proconsul` to see why its certificate is not "
-        "renewed. If that does not help, enrol it again, which keeps its data: on a server of the primary, "
-        f"run `proconsul federation invite {shlex.quote(datacenter)} -uses 1`; on {node}, run "
-        "`systemctl stop proconsul` (and proconsul-gateway, if it has one) and `proconsul setup -join - "
-        "<the options in the first line of /etc/proconsul/agent.hcl>`"
+        Step(Action.SET_CLOCK, datacenter, (node,)),
+        *wait("certificates are renewed automatically"),
+        *provided("that does not help", enrol_again(datacenter, node, role)),
     )
 
 
-def reissue(node: str, datacenter: str) -> str:
-    """Returns the remedy for a server whose certificate is not accepted."""
-    flags = shlex.join(("-dc", datacenter, "-node", node))
-    return (
-        f"With your own CA files: run `proconsul tls cert create -server {flags}` beside them; "
-        f"on {node}, install the result as `cert_file` and `key_file`, and run `proconsul reload`"
-    )
+def reissue(datacenter: str, node: str) -> Remedy:
+    """Returns the remedy for a server whose certificate from the operator's CA is not accepted."""
+    argv = ("proconsul", "tls", "cert", "create", "-server", "-dc", datacenter, "-node", node)
+    return (Step(Action.INSTALL_CERTIFICATE, datacenter, (node,), argv),)

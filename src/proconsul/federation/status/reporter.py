@@ -14,6 +14,11 @@ from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import ForeignPrimaryError
+from proconsul.domain.federation.remedies import (
+    Remedy,
+    investigate,
+    remedy_text,
+)
 from proconsul.domain.federation.states import DialBackRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.following import RETRY_S, problems
@@ -72,7 +77,8 @@ class StatusReporter:
         if report.replication:
             replication = replace(report.replication, problems=found)
             report = replace(report, replication=replication, healthy=report.healthy and not found)
-        return replace(report, promotion=primary_status(self._context))
+        remedies = tuple(dict.fromkeys(report.all_remedies()))
+        return replace(report, promotion=primary_status(self._context), remedies=remedies)
 
     async def probe(self, *, is_quiet: bool = False) -> FederationStatus:
         """Probes all datacenters. Quiet probes change no routes and log nothing, so they can be repeated."""
@@ -148,22 +154,26 @@ class StatusReporter:
             return None
         loops = self._replicators()
         if context.is_leader:
-            return _by_reason(await problems(context, loops))
+            return _by_reason(await problems(context, loops), context.datacenter)
         request = DCSpecificRequest(datacenter=context.datacenter, token=token)
         try:
             async with asyncio.timeout(2 * RETRY_S):
                 reasons = await context.call(methods.INTERNAL_REPLICATION_PROBLEMS, request)
         except (ProconsulError, TimeoutError) as error:
             reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
-            return [ReplicationProblem(sorted(loops), reason, "run this on the leader")]
-        return _by_reason(reasons)
+            return [_problem(sorted(loops), reason, investigate("run this on the leader"))]
+        return _by_reason(reasons, context.datacenter)
 
 
-def _by_reason(reasons: Mapping[str, str]) -> list[ReplicationProblem]:
+def _by_reason(reasons: Mapping[str, str], datacenter: str) -> list[ReplicationProblem]:
     """Returns one row for each distinct reason, given the reason of each kind."""
     kinds: dict[str, list[str]] = {}
     # Other errors, such as an unknown token, are only consequences of a foreign primary.
     foreign = next((text for text in reasons.values() if is_error(text, ForeignPrimaryError)), "")
     for kind in sorted(reasons):
         kinds.setdefault(foreign or reasons[kind], []).append(kind)
-    return [ReplicationProblem(names, text, remedy_for(text)) for text, names in kinds.items()]
+    return [_problem(names, text, remedy_for(text, datacenter)) for text, names in kinds.items()]
+
+
+def _problem(kinds: list[str], reason: str, remedy: Remedy) -> ReplicationProblem:
+    return ReplicationProblem(kinds, reason, remedy_text(remedy), remedy)

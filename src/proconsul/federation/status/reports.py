@@ -9,6 +9,9 @@ from __future__ import annotations
 from msgspec import field
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.federation.remedies import (
+    Remedy,
+)
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import RaftServer
 
@@ -36,6 +39,8 @@ class Probe(ReportRecord, frozen=True):
     cause: str = ""
     reason: str = ""
     remedy: str = ""
+    steps: Remedy = ()
+    """The remedy as data. Older servers send only its text."""
     needed_name: str = ""
     offered_names: tuple[str, ...] = ()
     suspects: tuple[str, ...] = ()

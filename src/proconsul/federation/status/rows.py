@@ -7,6 +7,9 @@ from collections.abc import Iterator, Sequence
 
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, CheckServiceNode
 from proconsul.domain.error_decoder import remote_error
+from proconsul.domain.federation.remedies import (
+    remedy_text,
+)
 from proconsul.domain.federation.states import FederationState, usable
 from proconsul.federation.status.causes import Cause, failure_of
 from proconsul.federation.status.status_report import (
@@ -30,7 +33,7 @@ def replication_row(status: ReplicationStatus) -> ReplicationRow:
         last_success=rfc3339(status.last_success),
         last_failure=rfc3339(status.last_failure),
         last_error=status.last_error,
-        remedy=failure.remedy if failure.cause is Cause.ACL else "",
+        remedy=remedy_text(failure.remedy) if failure.cause is Cause.ACL else "",
         failures_in_a_row=status.failures_in_a_row,
         remote_index=status.remote_index,
         lag_states=status.lag,

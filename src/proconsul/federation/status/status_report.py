@@ -6,6 +6,7 @@ The command and the agent may differ in version, so a new field needs a default.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from msgspec import Struct
@@ -13,6 +14,9 @@ from msgspec import Struct
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.enrolment.held_certificates import CertificateRow
 from proconsul.domain.federation.promotion import PrimaryStatus
+from proconsul.domain.federation.remedies import (
+    Remedy,
+)
 from proconsul.federation.status.reports import (
     DatacenterProbe,
     GatewayProbe,
@@ -83,6 +87,7 @@ class ReplicationProblem(ReportRecord, frozen=True):
     kinds: list[str]
     reason: str
     remedy: str
+    steps: Remedy = ()
 
 
 class ReplicationRow(ReportRecord, frozen=True):
@@ -112,6 +117,16 @@ class FederationStatus(Status, frozen=True):
     """None in the primary."""
     promotion: PrimaryStatus | None = None
     certificates: tuple[CertificateRow, ...] = ()
+    remedies: tuple[Remedy, ...] = ()
+    """The distinct remedies of all failures in the report."""
+
+    def all_remedies(self) -> Iterator[Remedy]:
+        """Yields the remedies of the rows, those of our own datacenter first."""
+        for row in sorted(self.datacenters, key=lambda row: not row.local):
+            parts = row, *row.problems, *row.servers, *row.warnings
+            yield from (part.steps for part in parts if part.steps)
+        if self.replication:
+            yield from (problem.steps for problem in self.replication.problems or ())
 
 
 def public_json(value: object) -> Any:

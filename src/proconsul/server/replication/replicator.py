@@ -19,6 +19,15 @@ from msgspec import Struct
 
 from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
 from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
+from proconsul.domain.federation.remedies import (
+    Action,
+    Remedy,
+    Step,
+    investigate,
+    provided,
+    remedy_text,
+    run,
+)
 from proconsul.runtime.backoff import RateLimiter, remote_backoff
 from proconsul.runtime.wakeup import Signal
 from proconsul.telemetry.metrics import Metrics
@@ -128,24 +137,24 @@ def token_hint(reason: str) -> str:
     return ""
 
 
-def remedy_for(reason: str) -> str:
-    """Returns what an operator should do about an error of replication."""
+def remedy_for(reason: str, datacenter: str = "this datacenter") -> Remedy:
+    """Returns what an operator should do about an error of replication in `datacenter`."""
     if is_error(reason, ForeignPrimaryError):
-        return (
-            "restore the primary from a snapshot, or run `proconsul federation follow-primary` in this "
-            "datacenter to replace its data with the new primary's"
-        )
+        follow = run(datacenter, "federation", "follow-primary")
+        return Step(Action.RESTORE), *provided("the new primary's data are to replace ours", follow)
     if is_error(reason, UnsupportedRowsError):
-        return (
+        return investigate(
             "correct these rows in the primary, or run the primary's version of Consul in this datacenter "
             "if they need it"
         )
     if token_hint(reason):
-        return (
+        return investigate(
             f"set acl.tokens.replication on this datacenter's servers to a token with {TOKEN_RULES}, "
             "and without a rule that denies a service"
         )
-    return "check that the primary is reachable and has a leader, and read the log of this leader"
+    return investigate(
+        "check that the primary is reachable and has a leader, and read the log of this leader"
+    )
 
 
 class RoundProgress:
@@ -305,7 +314,9 @@ class Replicator:
         status = self.status
         message = str(error) or type(error).__name__
         if message != status.last_error and is_error(message, ForeignPrimaryError):
-            self._log.error("replication is suspended: %s: %s", message, remedy_for(message))
+            self._log.error(
+                "replication is suspended: %s: %s", message, remedy_text(remedy_for(message))
+            )
         elif message != status.last_error:
             self._log.warning(
                 "replication error (will retry if still leader): %s%s", message, token_hint(message)

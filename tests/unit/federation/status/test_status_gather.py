@@ -320,7 +320,7 @@ async def test_local_gateway_hangs(authority: TestAuthority) -> None:
             (gateway,) = row["Gateways"]
             assert gateway["Cause"] == "gateway-silent"
             assert "accepts connections, but answers none" in gateway["Reason"]
-            assert "restart it" in gateway["Remedy"]
+            assert "restart the gateway" in gateway["Remedy"]
         row = await w.row()
         assert row["Cause"] == "gateway-silent"
 
@@ -582,6 +582,7 @@ async def test_the_json_has_only_the_keys_that_apply(authority: TestAuthority) -
         "Status",
         "Gateway",
         "Fault",
+        "Steps",
         "NeededName",
         "OfferedNames",
     }

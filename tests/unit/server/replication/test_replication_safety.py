@@ -104,7 +104,7 @@ async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair
         weak, policy = await pair.primary.new_token(rules, datacenters=datacenters)
         rows, pair.token = await fill(pair), weak
         await asyncio.sleep(3)
-        assert TOKEN_RULES in remedy_for(pair.secondary.problems()["intentions"])
+        assert TOKEN_RULES in remedy_for(pair.secondary.problems()["intentions"])[0].text
         await pair.primary.deny("api", "db")
         await asyncio.sleep(10)
         assert pair.secondary.rows() == rows

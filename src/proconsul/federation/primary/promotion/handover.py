@@ -20,6 +20,9 @@ from proconsul.domain.federation.promotion import (
     PromoteRequest,
     PromotionPlan,
 )
+from proconsul.domain.federation.remedies import (
+    remedy_text,
+)
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.federation.primary.fence import open_handover
 from proconsul.rpc import methods
@@ -130,4 +133,4 @@ async def catch_up(
     for kind, loop in replicators.items():
         while problem := loop.status.problem:
             if not await loop.round_ended.wait(deadline - clock()):
-                raise DomainError(f"{kind}: {problem}: {remedy_for(problem)}")
+                raise DomainError(f"{kind}: {problem}: {remedy_text(remedy_for(problem))}")

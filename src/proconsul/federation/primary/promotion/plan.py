@@ -21,6 +21,9 @@ from proconsul.domain.federation.promotion import (
     PromotionPlan,
     ServerFacts,
 )
+from proconsul.domain.federation.remedies import (
+    remedy_text,
+)
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
@@ -234,7 +237,7 @@ class Planner:
                 f"a global token with {TOKEN_RULES} in all datacenters, and run `proconsul reload`"
             )
         if (problem := facts.replication_problem) and not request.force:
-            yield f"is not in sync ({problem}): {remedy_for(problem)}"
+            yield f"is not in sync ({problem}): {remedy_text(remedy_for(problem))}"
 
     def _may_be_missing(
         self, responses: Mapping[Destination, ServerFacts | RemoteError | None]

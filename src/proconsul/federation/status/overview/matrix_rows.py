@@ -7,6 +7,9 @@ from collections.abc import Sequence
 from msgspec import field
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.federation.remedies import (
+    remedy_text,
+)
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview.findings import Freshness, Problem, State
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
@@ -155,7 +158,7 @@ def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) ->
         return MatrixReplication(State.FAILS, Problem.of(to_primary), *known)
     if error:
         reason = f"The replication of {replica.kind} fails: {error}{token_hint(error)}"
-        advice = remedy_for(error)
+        advice = remedy_text(remedy_for(error))
         remedy = f"{advice[0].upper()}{advice[1:]}."
         return MatrixReplication(State.FAILS, Problem("replication", reason, remedy), *known)
     return MatrixReplication(State.WORKS, None, *known, replica.lag_rows, replica.lag_indexes)

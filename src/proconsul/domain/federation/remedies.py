@@ -1,0 +1,162 @@
+"""Remedies as data: which action to take on which machines. The text for operators is made from them.
+
+A remedy is a sequence of steps. Steps with a `condition` are alternatives that the evidence leaves open.
+Servers and commands may differ in version, so the fields are plain strings on the wire.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from enum import StrEnum
+from itertools import groupby
+
+from msgspec.structs import replace
+
+from proconsul.domain.base import ReportRecord
+
+WAN_ADDRESS, LAN_ADDRESS = "<WAN address>:<port>", "<LAN address>:<port>"
+SECRET, SECRET_FILE = "<SecretID>", "<file with the SecretID>"
+_PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE
+"""The arguments that only the operator knows. `SECRET` is printed by the preceding step."""
+
+
+class Action(StrEnum):
+    """What a step does. The values are part of the JSON output."""
+
+    RUN = "run"
+    DIAGNOSE = "diagnose"
+    RESTART_AGENT = "restart-agent"
+    RESTART_GATEWAY = "restart-gateway"
+    SET_GATEWAY_FLAG = "set-gateway-flag"
+    SET_GATEWAY_TOKEN = "set-gateway-token"
+    RUN_GATEWAY = "run-gateway"
+    ADD_GATEWAY = "add-gateway"
+    SET_PRIMARY_GATEWAYS = "set-primary-gateways"
+    ENROL = "enrol"
+    INSTALL_CERTIFICATE = "install-certificate"
+    SET_GOSSIP_KEY = "set-gossip-key"
+    SET_CLOCK = "set-clock"
+    FREE_DISK = "free-disk"
+    ALLOW_TCP = "allow-tcp"
+    RESTORE = "restore"
+    WAIT = "wait"
+    INVESTIGATE = "investigate"
+
+
+class Machines(StrEnum):
+    """The machines of a step that names no nodes. The values are part of the JSON output."""
+
+    A_SERVER = "a server"
+    EVERY_SERVER = "every server"
+    EVERY_AGENT = "every agent"
+    THE_GATEWAY = "the gateway"
+
+
+_TEXTS: dict[str, str] = {
+    Action.RUN: "on {where}, run `{command}`",
+    Action.DIAGNOSE: "on {where}, run `proconsul federation status`",
+    Action.RESTART_AGENT: "on {where}, run `systemctl restart proconsul`",
+    Action.RESTART_GATEWAY: "on {where}, run `systemctl restart proconsul-gateway`",
+    Action.SET_GATEWAY_FLAG: "on {where}, set `{command}` in /etc/systemd/system/"
+    "proconsul-gateway.service.d/10-setup.conf, and run `systemctl daemon-reload`",
+    Action.SET_GATEWAY_TOKEN: "on {where}, write the SecretID to /etc/proconsul/tokens/gateway",
+    Action.RUN_GATEWAY: "on {where}, restart the gateway as `{command}` "
+    "(under systemd, by its unit proconsul-gateway)",
+    Action.ADD_GATEWAY: "run `{command}`; on a new machine, run `proconsul setup -join -` with that line",
+    Action.SET_PRIMARY_GATEWAYS: "on {where}, set `primary_gateways` to {command}, and run "
+    "`systemctl restart proconsul`",
+    Action.ENROL: "enrol it again, which keeps its data: on a server of the primary, run `{command}`; "
+    "on {where}, run `systemctl stop proconsul` (and proconsul-gateway, if it has one) and "
+    "`proconsul setup -join - <the options in the first line of /etc/proconsul/agent.hcl>`",
+    Action.INSTALL_CERTIFICATE: "with your own CA files, run `{command}` beside them; on {where}, "
+    "install the result as `cert_file` and `key_file`, and run `proconsul reload`",
+    Action.SET_GOSSIP_KEY: "on {where}, set `encrypt` to that key, delete `serf/*.keyring` in the data "
+    "directory, and run `systemctl restart proconsul`",
+    Action.SET_CLOCK: "on {where}, run `timedatectl set-ntp true`",
+    Action.FREE_DISK: "on {where}, free space in the file system of the data directory, or enlarge it",
+    Action.ALLOW_TCP: "allow TCP from {argv[0]} to {argv[1]}",
+    Action.RESTORE: "restore {datacenter} from a snapshot",
+    Action.WAIT: "{note}, so ask again in a minute",
+    Action.INVESTIGATE: "{note}",
+}
+
+
+class Step(ReportRecord, frozen=True):
+    """One action on `nodes`, or else on the `machines` of `datacenter`. An empty one is the primary."""
+
+    action: str
+    datacenter: str = ""
+    nodes: tuple[str, ...] = ()
+    argv: tuple[str, ...] = ()
+    """The command, or the values that the action needs."""
+    machines: str = Machines.A_SERVER
+    condition: str = ""
+    """Completes "If ...". The step always applies if this is empty."""
+    note: str = ""
+
+    @property
+    def text(self) -> str:
+        """The step as a clause. Names come from registrations, so commands are quoted for the shell."""
+        datacenter = self.datacenter or "the primary"
+        words = (word if word in _PLACEHOLDERS else shlex.quote(word) for word in self.argv)
+        return _TEXTS[self.action].format(
+            where=" and ".join(self.nodes) or f"{self.machines} of {datacenter}",
+            datacenter=datacenter,
+            command=" ".join(words),
+            argv=self.argv,
+            note=self.note,
+        )
+
+
+Remedy = tuple[Step, ...]
+
+
+def remedy_text(remedy: Remedy) -> str:
+    """Returns the remedy for operators, with one sentence for each condition, and no final full stop."""
+    return ". ".join(
+        (f"If {condition}: " if condition else "") + "; ".join(step.text for step in steps)
+        for condition, steps in groupby(remedy, lambda step: step.condition)
+    )
+
+
+def provided(condition: str, remedy: Remedy) -> Remedy:
+    """Returns the remedy as an alternative. Steps that already have a condition keep it."""
+    return tuple(replace(step, condition=step.condition or condition) for step in remedy)
+
+
+def run(datacenter: str, *arguments: str, machines: Machines = Machines.A_SERVER) -> Remedy:
+    """Returns the remedy that runs `proconsul` with these arguments and a management token."""
+    return (Step(Action.RUN, datacenter, (), ("proconsul", *arguments), machines),)
+
+
+def investigate(note: str) -> Remedy:
+    """Returns a remedy that needs an operator's judgement."""
+    return (Step(Action.INVESTIGATE, note=note),)
+
+
+def wait(note: str) -> Remedy:
+    """Returns the remedy for a fault that ends by itself. `note` says why."""
+    return (Step(Action.WAIT, note=note),)
+
+
+def restart_agent(datacenter: str, nodes: Sequence[str]) -> Remedy:
+    """Returns the remedy for agents that are dead or hang; for all servers if `nodes` is empty."""
+    return (Step(Action.RESTART_AGENT, datacenter, tuple(nodes), machines=Machines.EVERY_SERVER),)
+
+
+def look_there(datacenter: str) -> Remedy:
+    """Returns the remedy for a fault about which only the other datacenter knows more."""
+    return (Step(Action.DIAGNOSE, datacenter),)
+
+
+def allow_tcp(datacenter: str, source: str, destination: str) -> Remedy:
+    """Returns the remedy that opens the firewall in front of `destination`, which is in `datacenter`."""
+    return (Step(Action.ALLOW_TCP, datacenter, argv=(source, destination)),)
+
+
+def enrol_again(datacenter: str, node: str, role: str = "server") -> Remedy:
+    """Returns the remedy for a machine whose key the managed CA does not accept."""
+    flags = () if role == "server" else ("-role", role)
+    argv = ("proconsul", "federation", "invite", datacenter, *flags, "-uses", "1")
+    return (Step(Action.ENROL, datacenter, (node,), argv),)
