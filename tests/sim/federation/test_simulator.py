@@ -1,0 +1,62 @@
+"""The simulation itself: ordinary procedures work in it, and its faults have their real effects."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.services import Service
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_call_passes_both_gateways_only_while_an_intention_allows_it(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    t1, _, c2 = federation.add_datacenter("dc2", t1="server", gw2="gateway", c2="client")
+    web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
+    s1.run("intention create web api")
+    federation.until(lambda: web.calls(api))
+    assert s1.dig("api.service.dc2.consul") == [c2.address]
+
+    s1.run("tls ca rotate")
+    federation.until(lambda: federation.promote("dc2"))
+    assert web.calls(api)
+    t1.run("intention create -replace -deny web api")
+    federation.until(lambda: not web.calls(api), 5)
+
+
+def test_a_write_survives_a_power_failure_of_all_servers(federation: Federation) -> None:
+    servers = federation.add_datacenter("dc1", s1="server", s2="server", s3="server")
+    servers[0].put("/v1/kv/a", b"1")
+    for server in servers:
+        server.power_off()
+    for server in servers[1:]:
+        server.power_on()
+    assert federation.until(lambda: servers[1].get("/v1/kv/a?raw")) == 1
+
+
+def test_a_partition_cuts_only_one_direction(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    federation.cut([t1], [s1])
+    assert s1.http("PUT", "/v1/kv/a?dc=dc2")
+    assert not t1.http("PUT", "/v1/kv/a?dc=dc1")
+    federation.heal()
+    federation.until(t1.status)
+
+
+def test_tls_checks_certificates_by_the_clock_of_the_machine(federation: Federation) -> None:
+    _, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    c1.clock_offset_s = -30 * 86400
+    c1.restart()
+    federation.until(lambda: b"not yet valid" in c1.http("GET", "/v1/catalog/nodes").body)
+
+
+def test_a_full_disk_refuses_writes_until_it_has_space(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server")
+    s1.is_disk_full = True
+    assert not s1.http("PUT", "/v1/kv/a")
+    s1.is_disk_full = False
+    federation.until(lambda: s1.http("PUT", "/v1/kv/a"))

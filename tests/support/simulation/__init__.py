@@ -1,0 +1,1 @@
+"""Whole federations of real agents in virtual time. Begin with `federation.py` and `machine.py`."""

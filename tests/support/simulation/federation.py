@@ -1,0 +1,203 @@
+"""A simulated federation, and the procedures of the guides that involve several machines.
+
+    with simulate() as federation:
+        (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+        t1, gw2 = federation.add_datacenter("dc2", t1="server", gw2="gateway")
+        gw2.move_gateway()
+        federation.until(s1.status)
+
+docs/explanation/simulation.md says what is real, and what is left out.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import re
+import sys
+import tempfile
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import count, product
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from proconsul.util.address import Address
+from tests.support.simulation.journal import Journal
+from tests.support.simulation.kernel import START_S
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.network import Network
+from tests.support.simulation.seams import simulated_system
+
+LAN_PORTS = frozenset((8300, 8301, 8302, 8443, *range(21000, 21256)))
+
+
+@contextmanager
+def simulate(seed: int = 0) -> Iterator[Federation]:
+    """Yields a federation without machines. The seed decides the agents' timers and IDs."""
+    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    with tempfile.TemporaryDirectory(dir=memory) as directory, simulated_system(seed):
+        federation = Federation(Path(directory))
+        with federation.journal.recording():
+            try:
+                yield federation
+            finally:
+                federation.close()
+
+
+class Federation:
+    """The machines by name, and what their operator knows."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.network = Network(self._firewall)
+        self.journal = Journal(lambda: self.now)
+        self.machines: dict[str, Machine] = {}
+        self.token = ""
+        """The management token."""
+        self.primary = ""
+        self.open_to_servers: set[str] = set()
+        """The datacenters whose gateways admit foreign servers: all that were ever made the primary."""
+        self.lan_ports = set(LAN_PORTS)
+        self._serials = count(1)
+
+    def __getitem__(self, name: str) -> Machine:
+        return self.machines[name]
+
+    def of(self, datacenter: str) -> list[Machine]:
+        return [machine for machine in self.machines.values() if machine.datacenter == datacenter]
+
+    def servers(self, datacenter: str) -> list[Machine]:
+        return [machine for machine in self.of(datacenter) if machine.is_server]
+
+    def server(self, datacenter: str = "") -> Machine:
+        """Returns a server that has power, by default of the primary."""
+        servers = [server for server in self.servers(datacenter or self.primary) if server.running]
+        assert servers, f"no server of {datacenter or self.primary} runs"
+        return servers[0]
+
+    def leader(self, datacenter: str) -> Machine:
+        address = self.until(lambda: self.server(datacenter).get("/v1/status/leader"))
+        return self.network.hosts[address.partition(":")[0]]
+
+    # -- time
+
+    @property
+    def now(self) -> float:
+        """The virtual seconds since the start."""
+        return self.network.kernel.now - START_S
+
+    def sleep(self, seconds: float) -> None:
+        self.network.kernel.run(seconds)
+
+    def until(self, condition: Callable[[], Any], timeout_s: float = 120) -> Any:
+        """Returns the first true result of `condition`. A failed assertion in it counts as false."""
+        started = self.now
+        while True:
+            try:
+                if result := condition():
+                    return result
+            except AssertionError as error:
+                result = error
+            if (left_s := started + timeout_s - self.now) <= 0:
+                name = getattr(condition, "__qualname__", "the condition")
+                raise AssertionError(f"{name} is not true after {timeout_s} s: {result}")
+            self.sleep(min(0.25 + (self.now - started) / 4, left_s + 0.001))
+
+    # -- the network
+
+    def new_address(self, datacenter: str = "") -> str:
+        """Returns a private address in a datacenter, or a public one."""
+        subnet = f"10.{re.sub('[^0-9]', '', datacenter) or 0}.0" if datacenter else "198.51.100"
+        return f"{subnet}.{next(self._serials)}"
+
+    def _firewall(self, source: Machine, target: Machine, address: Address) -> bool:
+        """Has the rules of "The firewall" in docs/how-to/federation.md."""
+        if source.datacenter == target.datacenter:
+            return address[1] in self.lan_ports
+        return address == (target.public_address, 8443) and (
+            source.is_gateway or (source.is_server and target.datacenter in self.open_to_servers)
+        )
+
+    def cut(self, sources: Iterable[Machine], targets: Iterable[Machine]) -> None:
+        """Keeps `sources` from reaching `targets`. Connections that the targets dial still work."""
+        self.network.cuts.update(product(sources, targets))
+
+    def heal(self) -> None:
+        self.network.cuts.clear()
+
+    # -- procedures
+
+    def machine(self, datacenter: str, name: str, roles: str) -> Machine:
+        """Returns a new, empty machine. `roles` are separated by commas."""
+        self.machines[name] = Machine(self, name, datacenter, roles)
+        return self.machines[name]
+
+    def add_datacenter(self, datacenter: str, **roles: str) -> list[Machine]:
+        """Adds machines in this order, and waits for a green status. The first call founds the primary."""
+        machines = [self.add(datacenter, name, role) for name, role in roles.items()]
+        self.until(lambda: self.has_all_voters(datacenter))
+        if datacenter != self.primary:
+            self.until(machines[0].status)
+        return machines
+
+    def has_all_voters(self, datacenter: str) -> bool:
+        peers = self.server(datacenter).get("/v1/operator/raft/configuration")["Servers"]
+        voters = sorted(peer["Node"] for peer in peers if peer["Voter"])
+        return voters == sorted(server.name for server in self.servers(datacenter))
+
+    def add(self, datacenter: str, name: str, roles: str) -> Machine:
+        """Sets a new machine up, and waits until it is ready."""
+        machine = self.machine(datacenter, name, roles)
+        if self.primary:
+            self.join(machine)
+        else:
+            self.found(machine)
+        return machine
+
+    def found(self, machine: Machine, options: str = "") -> None:
+        """Sets up the first server of the primary. `options` may be `-from-snapshot FILE`."""
+        result = machine.set_up(options)
+        assert result, result.output
+        self.token = (machine.config / "tokens/management").read_text().strip()
+        self.primary = machine.datacenter
+        self.open_to_servers.add(self.primary)
+        self.until(machine.is_ready)
+        (machine.config / "first-start.hcl").unlink(missing_ok=True)
+
+    def invite(self, datacenter: str, options: str = "") -> str:
+        """Returns the line of a new invitation."""
+        output = self.server().run(f"federation invite {options} {datacenter}")
+        return re.findall(r"^proconsul\d_\S+$", output, re.MULTILINE)[0]
+
+    def join(self, machine: Machine, invitation: str = "", options: str = "") -> None:
+        """Enrols a machine, by default with a new invitation, and waits until it is ready."""
+        roles = "".join(f" -role {role}" for role in machine.roles)
+        invitation = invitation or self.invite(machine.datacenter, f"-uses 1{roles}")
+        result = machine.set_up(f"{options} -join {invitation}")
+        assert result, result.output
+        self.until(machine.is_ready)
+
+    def promote(self, datacenter: str, *, force: bool = False) -> str:
+        self.open_to_servers.add(datacenter)
+        output = self.server(datacenter).run(f"federation promote {'-force' * force} {datacenter}")
+        self.primary = datacenter
+        return output
+
+    def snapshot(self, datacenter: str) -> Path:
+        """Saves a snapshot where all machines can read it."""
+        path = self.directory / f"{datacenter}-{next(self._serials)}.snap"
+        self.server(datacenter).run(f"snapshot save {path}")
+        return path
+
+    def close(self) -> None:
+        """Ends all processes. Crashed ones leave open files and unfinished coroutines, which is no error."""
+        logging.getLogger("proconsul").setLevel(logging.CRITICAL)
+        with warnings.catch_warnings(action="ignore"), mock.patch.object(sys, "unraisablehook", id):
+            self.network.kernel.close()
+            for host in self.network.hosts.values():
+                host.running, host.xds = {}, None
+            gc.collect()

@@ -1,0 +1,234 @@
+"""Replaces what a process gets from its operating system: clocks, randomness, threads, sockets and disks.
+
+This is the complete list of differences between a simulated agent and a real one. The product has no
+hooks for it, so the simulation also runs against earlier versions.
+"""
+
+from __future__ import annotations
+
+import _ssl
+import asyncio
+import ctypes
+import errno
+import gc
+import os
+import random
+import socket
+import ssl
+import sys
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from types import FunctionType, SimpleNamespace
+from typing import Any
+
+import pytest
+
+from proconsul.app import agent
+from proconsul.mesh.xds.server import XdsServer
+from proconsul.raft.store import DiskFull, LmdbStore
+from proconsul.runtime.loops import EventLoop, LoopThread
+from tests.support.simulation.commands import BlockingSocket, block_on
+from tests.support.simulation.envoy import Envoy
+from tests.support.simulation.kernel import Process, current
+from tests.support.simulation.network import os_error
+
+DISK_BLOCKS = 10 << 20
+
+
+@contextmanager
+def simulated_system(seed: int) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        for name in list(os.environ):
+            if name.upper().startswith(("CONSUL_", "PROCONSUL_HTTP", "HTTP_PROXY", "NOTIFY_")):
+                patch.delenv(name)
+        for replace in (_clocks, _certificate_clock, _threads, _sockets, _disks, _programs):
+            replace(patch)
+        _randomness(patch, random.Random(seed))
+        with _calendar(), _async_generators():
+            yield
+
+
+def _in_processes(real: Any, simulated: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns a function that calls `simulated` with the running process, and `real` outside of one."""
+
+    def either(*args: Any, **options: Any) -> Any:
+        if type(process := current()) is Process:
+            return simulated(process, *args, **options)
+        return real(*args, **options)
+
+    return either
+
+
+def _replace(patch: pytest.MonkeyPatch, owner: Any, name: str, simulated: Any) -> None:
+    patch.setattr(owner, name, _in_processes(getattr(owner, name), simulated))
+
+
+def _nothing(*_: object) -> None:
+    pass
+
+
+async def _no_work(*_: object) -> None:
+    pass
+
+
+def _clocks(patch: pytest.MonkeyPatch) -> None:
+    real = time.time, time.time_ns, time.monotonic
+    _replace(patch, time, "time", lambda process: process.host.wall())
+    _replace(patch, time, "time_ns", lambda process: int(process.host.wall() * 1e9))
+    _replace(patch, time, "monotonic", lambda process: process.kernel.now)
+    _replace(patch, time, "perf_counter", lambda process: process.kernel.now)
+    _replace(patch, time, "sleep", lambda _, s: s > 1e-3 and block_on(asyncio.sleep(s)))
+    simulated = {id(clock): getattr(time, clock.__name__) for clock in real}
+    for function in _functions():  # such as `wall: Callable[[], float] = time.time`
+        if any(id(value) in simulated for value in function.__defaults__ or ()):
+            defaults = tuple(simulated.get(id(value), value) for value in function.__defaults__)
+            patch.setattr(function, "__defaults__", defaults)
+
+
+def _functions() -> Iterator[FunctionType]:
+    for name, module in list(sys.modules.items()):
+        for value in vars(module).values() if name.startswith("proconsul.") else ():
+            is_own_class = isinstance(value, type) and value.__module__ == name
+            members = vars(value).values() if is_own_class else (value,)
+            yield from (member for member in members if type(member) is FunctionType)
+
+
+@contextmanager
+def _calendar() -> Iterator[None]:
+    """Replaces `datetime.now` in the type itself, because msgspec would not accept a subclass."""
+    (attributes,) = gc.get_referents(vars(datetime))
+    real = attributes["now"]
+    attributes["now"] = classmethod(lambda cls, tz=None: cls.fromtimestamp(time.time(), tz))
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime))
+    try:
+        yield
+    finally:
+        attributes["now"] = real
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime))
+
+
+def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
+    """Makes OpenSSL check certificates at the machine's time, for which `ssl` has no interface."""
+    openssl, wrap_bio = ctypes.CDLL(getattr(_ssl, "__file__", None)), ssl.SSLContext.wrap_bio
+    openssl.SSL_get0_param.restype = ctypes.c_void_p
+    openssl.X509_VERIFY_PARAM_set_time.argtypes = ctypes.c_void_p, ctypes.c_long
+    offset = object.__basicsize__ + ctypes.sizeof(ctypes.c_void_p)  # of `ssl` in `PySSLSocket`
+
+    def wrap(process: Process, *args: Any, **options: Any) -> ssl.SSLObject:
+        wrapped = wrap_bio(*args, **options)
+        native = ctypes.c_void_p.from_address(id(wrapped._sslobj) + offset)
+        openssl.X509_VERIFY_PARAM_set_time(openssl.SSL_get0_param(native), int(process.host.wall()))
+        return wrapped
+
+    _replace(patch, ssl.SSLContext, "wrap_bio", wrap)
+
+
+def _randomness(patch: pytest.MonkeyPatch, rng: random.Random) -> None:
+    """Seeds timers and IDs. Keys stay random, so a replay is close but not exact."""
+    seed = random.Random.seed
+    _replace(patch, random.Random, "seed", lambda _, new, a=None: seed(new, a or rng.random()))
+    _replace(patch, random, "_urandom", lambda _, size: rng.randbytes(size))
+    _replace(patch, uuid, "uuid4", lambda _: uuid.UUID(int=rng.getrandbits(128), version=4))
+
+
+def _threads(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(LoopThread, "__init__", lambda self, _name: EventLoop.__init__(self))
+    patch.setattr(LoopThread, "_start", _nothing)
+    patch.setattr(LoopThread, "stop", _no_work)
+    patch.setattr(LoopThread, "has_ended", False)
+    runtime = "proconsul.runtime"
+    patch.setattr(f"{runtime}.workers.WorkerPool.post", lambda _, call: current().call_soon(call))
+    patch.setattr(f"{runtime}.workers.WorkerPool.drain", lambda pool: pool.run(_nothing))
+    patch.setattr(f"{runtime}.scheduler.Scheduler.has_time", lambda _: True)
+    # These two concern the memory of the real process.
+    patch.setattr(f"{runtime}.memory.freeze_after_start", _nothing)
+    patch.setattr("proconsul.telemetry.runtime_metrics.RuntimeMetrics.run", _no_work)
+
+
+@contextmanager
+def _async_generators() -> Iterator[None]:
+    def finalize(generator: Any) -> None:
+        if type(process := current()) is Process and process.is_alive:
+            process.create_task(generator.aclose())
+
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, finalize)
+    try:
+        yield
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+
+
+def _sockets(patch: pytest.MonkeyPatch) -> None:
+    def bind(process: Process, _socket: object, address: Any) -> None:
+        if not process.host.owns(address[0]):
+            raise os_error(errno.EADDRNOTAVAIL)
+
+    def refuse(*args: object) -> None:
+        raise AssertionError(f"a simulated process used a real socket: {args}")
+
+    _replace(patch, socket.socket, "bind", bind)
+    for name in ("connect", "connect_ex", "listen", "sendto"):
+        _replace(patch, socket.socket, name, refuse)
+    _replace(patch, socket, "create_connection", lambda _, *args: BlockingSocket(*args))
+    _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
+    patch.setattr("proconsul.cli.setup.host.check_port", _nothing)
+    patch.setattr("proconsul.net.dns_server._Datagrams", lambda *_: SimpleNamespace(close=_nothing))
+
+
+def _disks(patch: pytest.MonkeyPatch) -> None:
+    """Files are real. On a full disk, Raft's log takes nothing, and other writes fail at their sync."""
+    open_log, write_log, close_log = LmdbStore.__init__, LmdbStore.write, LmdbStore.close
+
+    def open_until_exit(store: LmdbStore, *args: Any) -> None:
+        open_log(store, *args)
+        store.close = current().files.close
+        current().files.callback(close_log, store)
+
+    def write(store: LmdbStore, outputs: Any) -> None:
+        if current().host.is_disk_full:
+            raise DiskFull("raft log cannot be written, its disk is full")
+        write_log(store, outputs)
+
+    def sync(process: Process, _descriptor: int) -> None:
+        if process.host.is_disk_full:
+            raise os_error(errno.ENOSPC)
+
+    def usage(process: Process, _where: object) -> os.statvfs_result:
+        free = 0 if process.host.is_disk_full else DISK_BLOCKS // 2
+        return os.statvfs_result((4096, 4096, DISK_BLOCKS, free, free, 0, 0, 0, 0, 255))
+
+    patch.setattr(LmdbStore, "__init__", open_until_exit)
+    patch.setattr(LmdbStore, "write", write)
+    patch.setattr(LmdbStore, "_probe", _nothing)  # it forks
+    patch.setattr("proconsul.raft.journal.FILE_BYTES", 256 << 10)
+    _replace(patch, os, "fsync", sync)
+    _replace(patch, os, "fdatasync", _nothing)
+    _replace(patch, os, "statvfs", usage)
+
+
+def _programs(patch: pytest.MonkeyPatch) -> None:
+    """Lets `proconsul agent` use the simulated loop, and `connect envoy` start the model of Envoy."""
+    create_server = XdsServer.__init__
+
+    def run_agent(config: Any, _warnings: object) -> int:
+        gc.enable()
+        current().program = program = agent._Process(config)
+        return block_on(program.run())
+
+    def serve_xds(server: XdsServer, *args: Any, **options: Any) -> None:
+        create_server(server, *args, **options)
+        current().host.xds = current(), server.shared.watch
+
+    patch.setattr(agent, "run", run_agent)
+    patch.setattr(XdsServer, "__init__", serve_xds)
+    patch.setattr("proconsul.telemetry.logs.set_level", _nothing)
+    _replace(patch, asyncio, "run", lambda _, work: block_on(work))
+    command = "proconsul.cli.mesh.envoy.command"
+    patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
+    patch.setattr(f"{command}.reported_version", lambda _: "")
+    for module in (command, "proconsul.cli.setup.this_machine"):
+        patch.setattr(f"{module}.find_envoy", lambda *_: "envoy")
