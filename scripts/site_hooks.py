@@ -22,6 +22,7 @@ ROOT_PAGES = {
 """Files outside docs/, and their paths on the site."""
 DECISIONS = "adr/index.md"
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
+TEST_LINK = re.compile(r'\[(\w+)\]\([./]+(tests/\S+) "(\w+)"\)')
 NUMBERED_ITEM = re.compile(r"(?m)^\d\. .*\n(?:\n* {3}.*\n)+")
 
 
@@ -55,6 +56,7 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
             moved.get(target) or posixpath.relpath(target, "docs"), folder or "."
         )
 
+    markdown = TEST_LINK.sub(r'<abbr title="\2::\3">\1</abbr>', markdown)  # the site has no tests
     return RELATIVE_LINK.sub(translate, NUMBERED_ITEM.sub(_indent_item, markdown))
 
 

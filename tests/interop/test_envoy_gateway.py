@@ -304,3 +304,34 @@ async def test_raft_passes_no_gateway_whatever_else_the_client_offers(tmp_path: 
                 context.set_alpn_protocols(offer)
                 with pytest.raises((ConnectionError, ssl.SSLError)):
                     await connect(w.gateways["dc2"], context, name)
+
+
+async def test_a_gateway_neither_reads_nor_alters_what_it_carries(tmp_path: Path) -> None:
+    """The gateways have no key, and a relay between them sees the same bytes as they do."""
+    seen, flips = bytearray(), 0
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(1 << 16):
+                seen.extend(data)
+                writer.write(data[:-1] + bytes([data[-1] ^ flips]))
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        far_reader, far_writer = await asyncio.open_connection(*w.gateways["dc2"])
+        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+
+    async with await asyncio.start_server(relay, "127.0.22.9") as tap, world(tmp_path) as w:
+        w.set(w.dc2())
+        context = w.server.client_context
+        await (await connect_when_ready(w.gateways["dc2"], context, "server.dc2.consul")).close()
+        w.set(w.dc1(datacenters=(w.remote(ClusterEndpoint(*tap.sockets[0].getsockname())),)))
+        client = await w.dial("server.dc2.consul")
+        assert await client.request("confidential") == "alpha:confidential"
+        assert b"server.dc2.consul" in seen
+        assert b"confidential" not in seen
+        for envoy in w.envoys.values():
+            assert '"private_key"' not in await envoy.admin_get("/config_dump")
+        flips = 1
+        with contextlib.suppress(OSError):
+            assert not await client.request("altered")
+        await client.close()

@@ -17,6 +17,7 @@ from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, U
 from proconsul.acl.token_rows import TokenRows, TokenSource
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, DownPolicy
+from proconsul.domain.acl.machine_tokens import GatewayAuthorizer, gateway_of
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
@@ -97,7 +98,7 @@ class TokenResolver:
             raise errors.RootDeniedError
         until, changes, began = Until(), self._follow(), self._env.monotonic()
         try:
-            _, policies = await self._rows.with_token(
+            token, policies = await self._rows.with_token(
                 secret or ANONYMOUS_SECRET, until, self._rows.policies_of
             )
         except AclRemoteError as error:
@@ -106,7 +107,7 @@ class TokenResolver:
                 logging.ERROR if is_new else logging.DEBUG, "Error resolving token: error=%s", error
             )
             return self._down if self.enabled else EVERYTHING
-        found = await self._authorizer_of(policies)
+        found = self._confine(await self._authorizer_of(policies), token, self._env.datacenter)
         self._env.metrics.sample("consul.acl.ResolveToken", (self._env.monotonic() - began) * 1000)
         if self._changes == changes:  # a change in the meantime may be missing from the result
             self._cache(secret, found, until.deadline)
@@ -125,10 +126,12 @@ class TokenResolver:
         if token.local:
             _, policies = await self._rows.with_token(ANONYMOUS_SECRET, Until(), find)
         if default_allow == self._default_allow:
-            return await self._authorizer_of(policies)
-        return await compute(
-            lambda: Authorizer(self.merged_rules(policies), default_allow=default_allow)
-        )
+            granted = await self._authorizer_of(policies)
+        else:
+            granted = await compute(
+                lambda: Authorizer(self.merged_rules(policies), default_allow=default_allow)
+            )
+        return self._confine(granted, token, datacenter)
 
     def is_down_policy(self, authorizer: Authorizer) -> bool:
         """Returns True if `resolve` gave this authorizer because no server could check the token."""
@@ -234,6 +237,12 @@ class TokenResolver:
                     self._authorizers.clear()
                 self._in_use[key] = self._authorizers[key] = found
         return found
+
+    def _confine(self, granted: Authorizer, token: ACLToken, datacenter: str) -> Authorizer:
+        if (owner := gateway_of(token)) is None:
+            return granted
+        key = (granted, owner, datacenter)
+        return self._in_use.setdefault(key, GatewayAuthorizer(*key))
 
     def _compile(self, policies: list[ACLPolicy]) -> Authorizer:
         return Authorizer(self.merged_rules(policies), default_allow=self._default_allow)

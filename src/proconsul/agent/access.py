@@ -14,6 +14,7 @@ from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, TokenResolver
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
+from proconsul.domain.acl.gateways import announces_server
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
 from proconsul.domain.catalog.types import (
@@ -62,7 +63,7 @@ class Access:
 
     async def authorizer(self, token: str) -> Authorizer:
         """The permissions of a token. Raises `AclNotFoundError`, `RootDeniedError` and others."""
-        return self.known(token) or await self._resolver.resolve(token)
+        return self.known(token) or (await self._resolver.resolve(token)).on_node(self._node)
 
     def known(self, token: str) -> Authorizer | None:
         """Returns the permissions of a token, or None if a server has to be asked for them."""
@@ -72,7 +73,8 @@ class Access:
             raise RootDeniedError
         if self._tokens.is_agent_master(token):
             return self._master
-        return self._resolver.known(token)
+        authorizer = self._resolver.known(token)
+        return authorizer and authorizer.on_node(self._node)
 
     def accessor(self, token: str) -> str:
         """Returns the accessor ID of a token that was just resolved, or "" if it has none."""
@@ -207,7 +209,9 @@ class Access:
         if service.kind == CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
         for name in names:
-            require(authorizer.service_write(name), "service:write", name)
+            authorizer.require("service:write", name)
+        if announces_server(service):
+            authorizer.require("node:write", self._node)
         approved = raw_settings_of(existing.proxy) if existing else ()
         authorize_raw_settings(authorizer, raw_settings_of(service.proxy), approved)
         for check_id in dict.fromkeys(map(go_lower, check_ids)):

@@ -138,6 +138,7 @@ class Agent:
             self.access,
             self.anti_entropy.settled,
             self.rpc,
+            has_managed_ca=settings.agent_ca.enabled,
         )
 
     def _make_mesh(self) -> None:

@@ -6,7 +6,6 @@ list of machines to every datacenter that may become the primary.
 
 from __future__ import annotations
 
-import re
 import uuid
 from collections.abc import Iterable, Mapping
 
@@ -15,8 +14,9 @@ from msgspec import Struct
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.machine_tokens import TokenOwner, owner_of
 from proconsul.domain.base import raw_time
-from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, TOKEN_KINDS
+from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.runtime.scheduler import run_steps
@@ -24,7 +24,6 @@ from proconsul.server.context import ServerContext
 from proconsul.state.table import POLICIES, TOKENS
 
 INITIAL_TOKENS_CREATED = Record("initial-tokens", bool)
-_DESCRIPTION = re.compile(rf"({'|'.join(TOKEN_KINDS)}) token of enrolled node (\S+) in (\S+)")
 
 
 class MachineToken(Struct, frozen=True):
@@ -35,9 +34,8 @@ class MachineToken(Struct, frozen=True):
 
 def machine_token(token: t.ACLToken, datacenter: str) -> MachineToken | None:
     """Returns None unless the token belongs to an enrolled machine of the datacenter."""
-    label = _DESCRIPTION.match(token.description)
-    if label and label[3] == datacenter and not token.local:
-        return MachineToken(label[2].lower(), label[1], token)
+    if (owner := owner_of(token)) and owner.datacenter == datacenter:
+        return MachineToken(owner.node, owner.kind, token)
     return None
 
 
@@ -68,7 +66,7 @@ async def create_tokens(
         t.ACLToken(
             accessor_id=accessor_id if kind == AGENT else str(uuid.uuid4()),
             secret_id=secret,
-            description=f"{kind} token of enrolled node {node} in {datacenter}",
+            description=TokenOwner(kind, node, datacenter).description,
             policies=None if kind == AGENT else [await _ensure_policy(context, kind)],
             node_identities=[t.ACLNodeIdentity(node, datacenter)] if kind == AGENT else None,
             raw_create_time=raw_time(context.unix_ns()),

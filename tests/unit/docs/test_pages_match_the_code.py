@@ -17,7 +17,7 @@ PAGES = sorted(
 )
 DATED = ("CHANGELOG.md", "docs/adr/")
 """Pages on what was so at their time: files that they name may have moved since."""
-LINK = re.compile(r"\]\(([^):#]*)(?:#([^)]+))?\)")
+LINK = re.compile(r'\]\(([^):#]*?)(?:#([^)]+))?(?: "\w+")?\)')
 FILE = re.compile(r"`([\w./-]+/[\w.-]+\.(?:py|md|toml))`")
 EXERCISE = {"leader.py", "test_leader.py"}
 """Files that the reader of CONTRIBUTING.md creates."""

@@ -36,11 +36,14 @@ class GuardedRegistrations:
         access: Access,
         settled: Callable[[], Awaitable[None]],
         rpc: RpcCaller,
+        *,
+        has_managed_ca: bool,
     ) -> None:
         """`settled()` returns when the servers have been sent all changes."""
         self._node, self._registrations, self._state = identity.node_name, registrations, state
         self._access, self._settled = access, settled
         self._datacenter, self._rpc = identity.datacenter, rpc
+        self._has_managed_ca = has_managed_ca
 
     async def add_service(
         self, definition: ServiceDefinition, *, replace_existing_checks: bool, token: str
@@ -78,7 +81,10 @@ class GuardedRegistrations:
     async def _check_gateway(self, definition: ServiceDefinition) -> None:
         """Raises `PermissionDeniedError` for a mesh gateway that the token may not register."""
         service, token = definition.service, definition.token
-        if not needs_existing_gateway(service, self._node, await self._access.authorizer(token)):
+        authorizer = await self._access.authorizer(token)
+        if not needs_existing_gateway(
+            service, self._node, authorizer, has_managed_ca=self._has_managed_ca
+        ):
             return
         wanted = (MESH_GATEWAY, service.service)
         local = self._state.service(service_id_of(definition))

@@ -179,7 +179,10 @@ class Rehearsal:
         if reason := unsupported_in_service(service):
             return reason
         if needs_existing_gateway(
-            service, self._config.node_name, _RemoteToken(partial(self._allows, token))
+            service,
+            self._config.node_name,
+            _RemoteToken(partial(self._allows, token)),
+            has_managed_ca=False,
         ):
             return _lacks(token, "mesh:write, which the first mesh gateway with this name needs")
         for setting, _ in raw_settings_of(service.proxy):

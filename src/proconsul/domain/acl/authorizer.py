@@ -85,6 +85,10 @@ class Authorizer:
         """Returns True if there are no ACLs, so that callers may skip their checks of single rows."""
         return False
 
+    def on_node(self, node: str) -> Authorizer:
+        """Returns the permissions for the services and checks of one node of this datacenter."""
+        return self
+
     def reports_filtering(self, token: str) -> bool:
         """Returns True if the sender of `token` may learn that rows were hidden. Anonymous ones may not."""
         return token not in {"", ANONYMOUS_SECRET} and not self.is_unrestricted()

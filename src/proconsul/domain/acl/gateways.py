@@ -1,4 +1,4 @@
-"""Decides who may register a mesh gateway. Agents and servers apply the same rule.
+"""Decides who may register a mesh gateway or a server. Agents and servers apply the same rules.
 
 A mesh gateway gets a share of all calls into its datacenter, whatever its name is. Permission to write an
 application's service must therefore not be enough. Ingress and terminating gateways need no such rule: they
@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
+from proconsul.domain.catalog.types import CONSUL_SERVICE, MESH_GATEWAY, NodeService
 from proconsul.domain.errors import MeshWriteDeniedError, PermissionDeniedError
+from proconsul.util.gocase import go_lower
 
 _SIDECAR = "-sidecar-proxy"
 
@@ -24,13 +25,17 @@ class GatewayPermissions(Protocol):
     def reads_whole_catalog(self) -> bool: ...
 
 
-def needs_existing_gateway(service: NodeService, node: str, authorizer: GatewayPermissions) -> bool:
+def needs_existing_gateway(
+    service: NodeService, node: str, authorizer: GatewayPermissions, *, has_managed_ca: bool
+) -> bool:
     """Returns True if the token may register `service` only if a mesh gateway has its name already.
 
     That exception keeps the gateways of a migrated catalog working. The caller checks `service:write`.
     """
     if service.kind != MESH_GATEWAY or authorizer.mesh_write():
         return False
+    if has_managed_ca:  # `setup` has made this cluster, and not one of Consul's guides
+        return service.service != MESH_GATEWAY
     # Guides from before the rule `mesh` use the names mesh-gateway, gateway and gateway-primary.
     name = service.service.removesuffix(_SIDECAR)
     if name.startswith(MESH_GATEWAY):
@@ -39,6 +44,11 @@ def needs_existing_gateway(service: NodeService, node: str, authorizer: GatewayP
         return True
     # An application may be named gateway, too. Its service identity covers a sidecar, but no agent.
     return authorizer.service_write(name + _SIDECAR) and not authorizer.agent_read(node)
+
+
+def announces_server(service: NodeService) -> bool:
+    """Returns True for the row by which gateways and DNS find a server. It needs `node:write`, too."""
+    return CONSUL_SERVICE in (go_lower(service.service), go_lower(service.id))
 
 
 def gateway_denied(name: str) -> PermissionDeniedError:

@@ -14,6 +14,7 @@ from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import is_of_service, linked_policies, valid_policies
+from proconsul.domain.acl.machine_tokens import gateway_of
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
@@ -270,6 +271,11 @@ class Tokens:
             raise RequestError("Changing a tokens SecretID is not permitted")
         if token.local != existing.local:
             raise RequestError(f"cannot toggle local mode of {accessor}")
+        if (owner := gateway_of(existing)) and gateway_of(token) != owner:
+            raise RequestError(
+                f'The description of {accessor} must begin with "{owner.description}",'
+                " because that limits the token to its machine"
+            )
         if token.auth_method not in ("", existing.auth_method):
             raise RequestError(f"Cannot change AuthMethod of {accessor}")
         expires_ns = token.expires_ns

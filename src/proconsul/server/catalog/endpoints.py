@@ -59,7 +59,7 @@ class Catalog:
             request = prepared_registration(request, self._context.store.catalog)
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.REGISTER, request)
-            authorize_register(request, call.authorizer, self._context.store)
+            authorize_register(request, call.authorizer, self._context)
             if request.service is not None:
                 refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
             refuse_repeated_tags(
@@ -71,7 +71,7 @@ class Catalog:
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
-        authorize_deregister(request, call.authorizer, self._context.store)
+        authorize_deregister(request, call.authorizer, self._context)
         try:
             await self._context.apply(MessageType.DEREGISTER, request)
         except MisspelledCheckError as error:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.acl.filtering import require
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
+from proconsul.domain.acl.gateways import announces_server, gateway_denied, needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import RawSetting, authorize_raw_settings, raw_settings_of
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import (
@@ -29,6 +29,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
 )
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -41,11 +42,12 @@ class CatalogPermissions:
     registration repeat the same lookups. Do not keep an instance while the state may change.
     """
 
-    def __init__(self, authorizer: Authorizer, store: Store) -> None:
-        self._authorizer, self._catalog = authorizer, store.catalog
-        self._entries = store.config_entries
+    def __init__(self, authorizer: Authorizer, context: ServerContext) -> None:
+        self._authorizer, self._catalog = authorizer, context.store.catalog
+        self._entries = context.store.config_entries
+        self._has_managed_ca = context.config.agent_ca.enabled
         self._nodes: dict[str, bool] = {}
-        self._services: set[str] = set()
+        self._services: set[tuple[str, str]] = set()
 
     def may_write_node(self, name: str) -> bool:
         """Returns True if the caller may write the node. Its stored name may differ in case."""
@@ -56,11 +58,11 @@ class CatalogPermissions:
             )
         return self._nodes[name]
 
-    def require_service_name(self, name: str) -> None:
-        """Requires permission to write the service with exactly this name."""
-        if name not in self._services:
-            require(self._authorizer.service_write(name))
-            self._services.add(name)
+    def require_service_name(self, node: str, name: str) -> None:
+        """Requires permission to write the service with exactly this name on the node."""
+        if (node, name) not in self._services:
+            require(self._authorizer.on_node(node).service_write(name))
+            self._services.add((node, name))
 
     def require_node(self, name: str, node_id: str) -> None:
         """Requires permission to write the node, and the node that has this ID now."""
@@ -77,14 +79,18 @@ class CatalogPermissions:
         if service.kind == c.CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
         for name in names:
-            self._authorizer.require("service:write", name)
+            self._authorizer.on_node(node).require("service:write", name)
+        if announces_server(service):
+            require(self.may_write_node(node), "node:write", node)
         # Queries ignore case, so an instance of `DB` gets requests for `db`, too.
         required = set(map(self._catalog.spelled, names))
         if (stored := self._catalog.instance(node, service.id)) is not None:
             required.add(stored.service)
         for name in required:
-            require(self._authorizer.service_write(name))
-        is_restricted = needs_existing_gateway(service, node, self._authorizer)
+            self.require_service_name(node, name)
+        is_restricted = needs_existing_gateway(
+            service, node, self._authorizer, has_managed_ca=self._has_managed_ca
+        )
         if is_restricted and not self._catalog.has_instance_of_kind(
             service.service, c.MESH_GATEWAY
         ):
@@ -114,16 +120,19 @@ class CatalogPermissions:
         if stored is None:
             return
         if stored.service_id:
-            self.require_service_name(stored.service_name)
+            self.require_service_name(node, stored.service_name)
         else:
             require(self.may_write_node(stored.node))
 
 
-def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store: Store) -> None:
+def authorize_register(
+    request: c.RegisterRequest, authorizer: Authorizer, context: ServerContext
+) -> None:
     """Requires permissions for all rows that a registration changes. `check` must be in `checks`."""
     if authorizer.is_unrestricted():
         return
-    writer, catalog = CatalogPermissions(authorizer, store), store.catalog
+    store = context.store
+    writer, catalog = CatalogPermissions(authorizer, context), store.catalog
     node = catalog.node_row(request.node)
     if node is None or _changes_node(request, node):
         writer.require_node(request.node, request.id)
@@ -149,28 +158,28 @@ def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store
             if service is None:
                 unknown = UnknownServiceError(f"'{check.service_id}' for check '{check.check_id}'")
                 raise _missing(unknown, request.node, authorizer)
-            writer.require_service_name(service.service)
+            writer.require_service_name(check.node, service.service)
             authorized.add(service_id)
 
 
 def authorize_deregister(
-    request: c.DeregisterRequest, authorizer: Authorizer, store: Store
+    request: c.DeregisterRequest, authorizer: Authorizer, context: ServerContext
 ) -> None:
     """Requires permission to write the node, or the service or check that is removed."""
-    if authorizer.is_unrestricted() or CatalogPermissions(authorizer, store).may_write_node(
-        request.node
-    ):
+    writer, store = CatalogPermissions(authorizer, context), context.store
+    if authorizer.is_unrestricted() or writer.may_write_node(request.node):
         return
     if request.service_id:
         service = store.catalog.instance(request.node, request.service_id)
         if service is None:
             raise _missing(UnknownServiceError(f"'{request.service_id}'"), request.node, authorizer)
-        require(authorizer.service_write(service.service))
+        writer.require_service_name(request.node, service.service)
     elif request.check_id:
         check = store.catalog.check(request.node, request.check_id)
         if check is None:
             raise _missing(UnknownCheckError(f"'{request.check_id}'"), request.node, authorizer)
-        require(bool(check.service_id) and authorizer.service_write(check.service_name))
+        require(bool(check.service_id))
+        writer.require_service_name(request.node, check.service_name)
     else:
         raise MissingPermissionError("node:write", request.node)
 

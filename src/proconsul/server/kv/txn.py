@@ -90,7 +90,7 @@ class Txn:
     ) -> tuple[dict[int, TxnOp], list[TxnError]]:
         """Returns the operations to execute, by their place in the request, and the errors of the others."""
         prepared, errors = dict[int, TxnOp](), list[TxnError]()
-        permissions = TxnPermissions(authorizer, self._context.store)
+        permissions = TxnPermissions(authorizer, self._context)
         for at, given in enumerate(ops):
             try:
                 op = self._checked(given)

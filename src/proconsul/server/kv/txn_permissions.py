@@ -12,9 +12,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.kv import types as kv
 from proconsul.domain.kv.txn import TxnCheckOp, TxnNodeOp, TxnOp, TxnServiceOp
 from proconsul.server.catalog.write_permissions import CatalogPermissions
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.state import txn as state
-from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 
 GET = "get"
@@ -24,10 +24,10 @@ _CHECKS = frozenset({kv.KV_CHECK_SESSION, kv.KV_CHECK_INDEX})
 class TxnPermissions:
     """The permissions of one caller for one transaction. Pass its operations in order."""
 
-    def __init__(self, authorizer: Authorizer, store: Store) -> None:
-        self._authorizer, self._store = authorizer, store
+    def __init__(self, authorizer: Authorizer, context: ServerContext) -> None:
+        self._authorizer, self._store = authorizer, context.store
         self._unrestricted = authorizer.is_unrestricted()
-        self._writer = CatalogPermissions(authorizer, store)
+        self._writer = CatalogPermissions(authorizer, context)
         self._written: set[tuple[str, ...]] = set()
         """The rows that earlier operations write. Later ones may read them before they are stored."""
 
@@ -93,7 +93,7 @@ class TxnPermissions:
         )
 
     def _check(self, op: TxnCheckOp) -> bool:
-        check, authorizer = op.check, self._authorizer
+        check, authorizer = op.check, self._authorizer.on_node(op.check.node)
         row = ("check", go_lower(check.node), go_lower(check.check_id))
         stored = self._store.catalog.check(check.node, check.check_id)
         if op.verb == GET:

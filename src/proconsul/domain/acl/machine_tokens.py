@@ -1,0 +1,76 @@
+"""Which enrolled machine a token belongs to, and how that limits a gateway's token.
+
+Consul's rules cannot say "this service, but only on this node". The limit therefore follows from the token's
+description whenever the token is resolved. It needs no migration, and so also holds for the tokens of
+earlier releases and of restored snapshots. A description never grants a permission.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer, Permission
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, TOKEN_KINDS
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.util.gocase import go_lower
+
+_DESCRIPTION = re.compile(rf"({'|'.join(TOKEN_KINDS)}) token of enrolled node (\S+) in (\S+)")
+
+
+class TokenOwner(NamedTuple):
+    """The machine to which a token was issued, and the kind of that token."""
+
+    kind: str
+    node: str
+    datacenter: str
+
+    @property
+    def description(self) -> str:
+        """How the token's description begins."""
+        return f"{self.kind} token of enrolled node {self.node} in {self.datacenter}"
+
+
+def owner_of(token: ACLToken) -> TokenOwner | None:
+    """Returns None unless the token belongs to an enrolled machine. The node's name is in lower case."""
+    label = None if token.local else _DESCRIPTION.match(token.description)
+    return TokenOwner(label[1], go_lower(label[2]), label[3]) if label else None
+
+
+def gateway_of(token: ACLToken) -> TokenOwner | None:
+    """Returns None unless it is the token of an enrolled gateway."""
+    owner = owner_of(token)
+    return owner if owner and owner.kind == GATEWAY else None
+
+
+class GatewayAuthorizer(Authorizer):
+    """The permissions of an enrolled gateway's token in one datacenter.
+
+    All gateways share one service name. Only `on_node` for the token's own machine may write that service,
+    so the token changes no other instance and no config entry, and gets no certificate.
+    """
+
+    def __init__(self, granted: Authorizer, owner: TokenOwner, datacenter: str) -> None:
+        vars(self).update(vars(granted))  # the compiled rules never change, so they are shared
+        self._granted, self._owner, self._datacenter = granted, owner, datacenter
+
+    @override
+    def on_node(self, node: str) -> Authorizer:
+        is_own = self._owner == (GATEWAY, go_lower(node), self._datacenter)
+        return self._granted if is_own else self
+
+    @override
+    def service_write(self, service: str) -> bool:
+        return service != GATEWAY_SERVICE and super().service_write(service)
+
+    @override
+    def require(self, permission: Permission, *name: str) -> None:
+        if (permission, *name) == ("service:write", GATEWAY_SERVICE):
+            raise PermissionDeniedError(
+                f"the {self._owner.description} may only register the gateway of that node:"
+                " enrol each gateway with an invitation"
+            )
+        super().require(permission, *name)
