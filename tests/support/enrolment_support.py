@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from proconsul.app.server import Server
 from proconsul.cluster import tls_files
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
-from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine, InvitationSummary, InviteRequest
 from proconsul.domain.enrolment.machines import Applicant, Enrolment, token_kinds
 from proconsul.domain.options import DCSpecificRequest
@@ -86,7 +86,7 @@ class Cluster:
     async def add_server(self, name: str, datacenter: str = "dc1") -> tuple[Server, Enrolment]:
         key = new_key()
         got = await enrol(await self.invite(datacenter), applicant(name, "server", key))
-        tls_files.install(self.directory / name, key, Issued(got.certificate, "".join(got.roots)))
+        tls_files.install_enrolment(self.directory / name, key, got)
         server = await self.start(name, datacenter, got.tokens, bootstrap=got.bootstrap_expect == 1)
         if got.retry_join:
             await server.lan.join(got.retry_join[:1])

@@ -2,6 +2,7 @@
 
     ca.pem          the trusted roots; public
     agent.pem       the certificate chain and its key, in one file so that they change together
+    listing.json    the machine's row of the membership record, which proves its enrolment
     trust.json      on servers: the CA's public state, which outlives the restore of an old snapshot
     first-ca.json   only on the first server, and only until its Raft state has the root's key
 
@@ -11,15 +12,21 @@ All functions block and may raise `OSError`. Each file is replaced atomically an
 from __future__ import annotations
 
 import logging
+import uuid
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
+from proconsul.cluster import membership_file
 from proconsul.domain.base import prepared
-from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
+from proconsul.domain.enrolment.agent_ca import AgentCaState, AgentName, Issued, Signer, Trust
+from proconsul.domain.enrolment.machines import SERVER, Enrolment
+from proconsul.domain.federation.membership import ListedMachine, Membership
 from proconsul.pki import agent_ca
+from proconsul.pki.agent_listings import sign_listing
+from proconsul.pki.agent_proofs import claims_of
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
 from proconsul.runtime import atomic_file
 from proconsul.settings.enrolment import AgentCaSection
@@ -30,24 +37,84 @@ T = TypeVar("T")
 log = logging.getLogger("proconsul.agent.certificates")
 
 FIRST_CA_FILE = "tls/first-ca.json"
+LISTING_FILE = "tls/listing.json"
 TRUST_FILE = "tls/trust.json"
 
 
 def create_first(
-    data_dir: Path, name: AgentName, domain: str = defaults.DOMAIN, signer: Signer | None = None
+    data_dir: Path,
+    name: AgentName,
+    domain: str = defaults.DOMAIN,
+    signer: Signer | None = None,
+    *,
+    roles: tuple[str, ...] = (SERVER,),
+    record: Membership | None = None,
 ) -> Signer:
-    """Creates the CA and the certificate of a federation's first server. Replaces earlier files.
+    """Creates the CA and the membership record, and enrols the first server. Replaces earlier files.
 
-    With `signer`, that CA is continued.
+    With the `signer` and the `record` of a snapshot, that federation is continued.
     """
-    now, key = datetime.now(UTC), agent_ca.new_key()
-    root = signer or agent_ca.create_root(1, now)
-    request = agent_ca.signing_request(key)
-    chain = agent_ca.sign_agent(root, name, domain, request, now, AgentCaSection().cert_ttl_s)
+    root, record = signer or agent_ca.create_root(1, datetime.now(UTC)), record or Membership()
+    if signer is None:
+        record = Membership.of(AgentCaState(Trust()).with_root(name.datacenter, root).trust)
     atomic_file.write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
     (data_dir / TRUST_FILE).unlink(missing_ok=True)
-    install(data_dir, key, Issued(chain, root.root.certificate))
+    enrol_offline(data_dir, name, roles, root, record, domain)
     return root
+
+
+def enrol_offline(
+    data_dir: Path,
+    name: AgentName,
+    roles: tuple[str, ...],
+    signer: Signer,
+    record: Membership,
+    domain: str = defaults.DOMAIN,
+) -> ListedMachine:
+    """Enrols a new key with the primary's signer. The servers learn the row when the machine presents it."""
+    now, key = datetime.now(UTC), agent_ca.new_key()
+    request = agent_ca.signing_request(key)
+    chain = agent_ca.sign_agent(signer, name, domain, request, now, AgentCaSection().cert_ttl_s)
+    row = ListedMachine(
+        name.datacenter,
+        name.node.lower(),
+        agent_ca.key_id_of(load_certificate(chain)),
+        str(uuid.uuid4()),
+        tuple(sorted(roles)),
+        record.roles.incarnation(name.datacenter),
+        enrolled_s=int(now.timestamp()),
+    )
+    row = sign_listing(signer, row)
+    issued = Issued(chain, record.trust.bundle or signer.root.certificate)
+    _install_identity(data_dir, key, issued, record.merged(Membership.of(row)))
+    return row
+
+
+def install_enrolment(data_dir: Path, key: str, enrolment: Enrolment) -> None:
+    """Saves what an enrolment has yielded, in place of an earlier one. Raises `ProconsulError`."""
+    issued = Issued(enrolment.certificate, "".join(enrolment.roots))
+    _install_identity(data_dir, key, issued, Membership.decode(enrolment.membership or {}))
+
+
+def _install_identity(data_dir: Path, key: str, issued: Issued, record: Membership) -> None:
+    held = claims_of(issued.certificate)
+    rows = record.members(held.name.datacenter, held.name.node.lower())
+    membership_file.write(data_dir, record)
+    write_listing(data_dir, next((row for row in rows if row.key_id == held.key_id), None))
+    install(data_dir, key, issued)
+
+
+def read_listing(data_dir: Path) -> ListedMachine | None:
+    """Returns the machine's own row. A machine that an older build enrolled may have none yet."""
+    return _read(data_dir / LISTING_FILE, ListedMachine)
+
+
+def write_listing(data_dir: Path, row: ListedMachine | None) -> None:
+    """Saves or deletes the machine's own row."""
+    if row is None:
+        (data_dir / LISTING_FILE).unlink(missing_ok=True)
+    else:
+        atomic_file.write(data_dir / LISTING_FILE, msgspec.json.encode(row).decode())
 
 
 def install(data_dir: Path, key: str, issued: Issued) -> None:

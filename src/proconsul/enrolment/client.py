@@ -42,7 +42,8 @@ CONNECT_S = 5.0
 STAGGER_S = 0.25
 """The delay before the next address is tried beside the earlier ones (RFC 8305)."""
 RETRY_S = 1.0
-RESPONSE_BYTES_MAX = 256 * 1024
+RESPONSE_BYTES_MAX = 64 << 20
+"""A server receives the membership record, which has about 600 bytes for each machine."""
 _EXPLANATIONS: dict[type[Exception], str] = {
     TimeoutError: "no response",
     TlsAlpnError: "it does not accept invitations",

@@ -7,6 +7,8 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
@@ -15,6 +17,7 @@ from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import invitations, provisioning, tokens
+from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
@@ -144,6 +147,18 @@ class _Endpoints:
         )
         await invitations.count_use(context, request, machine)
         result = await provisioning.provision(context, machine, site, roster, certificate)
+        row = listing.new_listing(
+            context,
+            datacenter,
+            machine.node,
+            key_hash,
+            machine.roles,
+            enrolment_id=machine.accessor_id,
+            invitation=invitation.id,
+        )
+        result = replace(
+            result, membership=listing.first_copy(await context.membership.commit(row), row)
+        )
         if datacenter in context.membership.roles.removed:
             # The removal may have listed the tokens before these were committed.
             await invitations.revoke_datacenter(context, datacenter)

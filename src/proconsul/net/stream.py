@@ -41,6 +41,8 @@ class PeerInfo(Struct, frozen=True):
     """SHA-256 of the verified certificate (hex), by which connection limits count native TLS."""
     uris: tuple[str, ...] = ()
     """The URIs in the verified certificate, which identify services of the mesh."""
+    key_id: str = ""
+    """SHA-256 of the public key (hex), if the verified certificate is from the agents' managed CA."""
 
 
 @runtime_checkable

@@ -14,6 +14,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import cast
 
+from proconsul.domain.federation.server_names import URI_PREFIX
 from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
 from proconsul.net.stream import PeerInfo, PushStream, Receiver
 from proconsul.net.tls_config import requested_name, withdrawal_of
@@ -405,11 +406,11 @@ class TlsStream:
     def _describe(self) -> PeerInfo:
         """Returns what the handshake proved about the peer."""
         pairs: tuple[tuple[str, str], ...] = ()
-        identity = ""
+        binary = b""
         if certificate := self._ssl.getpeercert():  # empty unless the certificate was verified
             pairs = cast("tuple[tuple[str, str], ...]", certificate.get("subjectAltName", ()))
             binary = self._ssl.getpeercert(binary_form=True) or b""
-            identity = hashlib.sha256(binary).hexdigest()
+        is_managed = any(value.startswith(URI_PREFIX) for _, value in pairs)
         return PeerInfo(
             address=self._lower.peer.address,
             dns_names=tuple(value for kind, value in pairs if kind == "DNS"),
@@ -417,5 +418,17 @@ class TlsStream:
             alpn=self._ssl.selected_alpn_protocol(),
             server_name=requested_name(self._ssl) if self._server_side else self._server_name,
             tls=True,
-            certificate_id=identity,
+            certificate_id=hashlib.sha256(binary).hexdigest() if binary else "",
+            key_id=_key_id(binary) if is_managed else "",
         )
+
+
+def _key_id(der: bytes) -> str:
+    """Returns "" unless a strict parser accepts the certificate. A lax one might find another key."""
+    from proconsul.pki import certificates  # loading it takes long
+
+    try:
+        certificate = certificates.load_certificate(ssl.DER_cert_to_PEM_cert(der))
+        return certificates.key_id(certificates.public_key_of(certificate)).hex()
+    except certificates.CertificateError:
+        return ""

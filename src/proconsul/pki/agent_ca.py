@@ -8,7 +8,6 @@ from __future__ import annotations
 import ipaddress
 import re
 from datetime import datetime, timedelta
-from urllib.parse import quote
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -18,7 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName, Root, Signer
 from proconsul.domain.enrolment.held_certificates import MANAGED_CA_NAME
-from proconsul.domain.federation.server_names import server_name
+from proconsul.domain.federation.server_names import agent_uri, server_name
 from proconsul.pki.ca import key_usage, new_builder
 from proconsul.pki.certificates import (
     PublicKey,
@@ -39,7 +38,6 @@ ROOT_LIFETIME = timedelta(days=3650)
 CHAIN_MAX = 8
 """The certificates that a new root inherits. Each rotation adds one, or two after a promotion."""
 ADDRESSES_MAX = 16
-URI_PREFIX = "proconsul://agent/"
 
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
 
@@ -123,13 +121,13 @@ def _alternative_names(name: AgentName, domain: str) -> list[x509.GeneralName]:
         raise SigningRequestError(str(error)) from None
     if len(addresses) > ADDRESSES_MAX:
         raise SigningRequestError(f"a certificate has at most {ADDRESSES_MAX} addresses")
-    role, hosts = "client", [f"client.{datacenter}.{domain}"]
+    hosts = [f"client.{datacenter}.{domain}"]
     if name.is_server:
-        role, hosts = "server", [server_name(datacenter, domain, label) for label in ("", node)]
+        hosts = [server_name(datacenter, domain, label) for label in ("", node)]
     return [
         *map(x509.DNSName, (*hosts, "localhost")),
         *map(x509.IPAddress, addresses),
-        x509.UniformResourceIdentifier(f"{URI_PREFIX}{datacenter}/{role}/{quote(node, safe='')}"),
+        x509.UniformResourceIdentifier(agent_uri(datacenter, node, is_server=name.is_server)),
     ]
 
 

@@ -19,7 +19,8 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName, KnownSigner, SignedRequest, Trust
-from proconsul.pki.agent_ca import BACKDATE, URI_PREFIX, key_id_of
+from proconsul.domain.federation.server_names import URI_PREFIX
+from proconsul.pki.agent_ca import BACKDATE, key_id_of
 from proconsul.pki.certificates import (
     CertificateError,
     is_authority,

@@ -14,7 +14,7 @@ from pathlib import Path
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.texts import Datacenter
 from proconsul.cluster import tls_files
-from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import Applicant, token_kinds
 from proconsul.domain.errors import EnrolmentRefusedError
@@ -58,7 +58,7 @@ def create(plan: Plan) -> Credentials:
         is_first_server=True,
         gossip_keys=[new_gossip_key()],
         tokens={kind: new_token() for kind in token_kinds(plan.roles)},
-        write_certificate=partial(tls_files.create_first, name=name),
+        write_certificate=partial(tls_files.create_first, name=name, roles=plan.roles),
     )
 
 
@@ -85,6 +85,5 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
         enrolment.primary_gateways,
         enrolment.domain,
     )
-    issued = Issued(enrolment.certificate, "".join(enrolment.roots))
-    install = partial(tls_files.install, key=key, issued=issued)
+    install = partial(tls_files.install_enrolment, key=key, enrolment=enrolment)
     return Credentials(datacenter, is_first, enrolment.gossip_keys, enrolment.tokens, install)

@@ -93,6 +93,8 @@ class Enrolment(GoStruct, frozen=True, gc=False):
     """0 unless the machine is one of the servers that found a new datacenter."""
     tokens: dict[str, str]
     """Secrets by kind."""
+    membership: dict[str, str] | None = None
+    """Encoded rows of the membership record, among them the machine's own. An older build sends none."""
 
     @override
     def __repr__(self) -> str:

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
+from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.system_metadata import Record
 
@@ -63,6 +64,10 @@ class ListedMachine(Struct, frozen=True, order=True):
     @property
     def id(self) -> str:
         return f"{self.datacenter}/{self.node}/{self.key_id}"
+
+    @property
+    def is_server(self) -> bool:
+        return SERVER in self.roles
 
     def merged(self, other: ListedMachine) -> ListedMachine:
         """Chooses between two enrolments of the same key."""

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from urllib.parse import quote
+
+URI_PREFIX = "proconsul://agent/"
 LOCAL_PROTOCOLS = ("consul/raft", "consul/raft-forwarding", "consul/rpc-gossip")
 """ALPN names of the server port that never pass a mesh gateway. Gateways and servers refuse them (ADR 7)."""
 
@@ -17,3 +20,8 @@ def is_server_name(name: str, domain: str) -> bool:
     label, _, rest = name.partition(".")
     datacenter, _, tail = rest.partition(".")
     return label == "server" and bool(datacenter) and tail == domain
+
+
+def agent_uri(datacenter: str, node: str, *, is_server: bool) -> str:
+    """Returns the URI by which a certificate of the managed CA names its agent."""
+    return f"{URI_PREFIX}{datacenter}/{'server' if is_server else 'client'}/{quote(node, safe='')}"
