@@ -19,6 +19,8 @@ from proconsul.cluster import membership_file
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.versions import may_vote
+from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.membership.restore import amendment
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.primary.removal.enforcement import keep_out
@@ -176,8 +178,20 @@ class Server:
         )
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
+        self.membership_exchange = MembershipExchange(
+            self.context,
+            self.router,
+            self.routes,
+            self.federation.dialer.for_probes() if self.federation else self._direct,
+            self.role_exchange,
+        )
         self.snapshots = Snapshots(
-            self.context, self.raft, self.routes, self.leadership, network.dialer
+            self.context,
+            self.raft,
+            self.routes,
+            self.leadership,
+            network.dialer,
+            partial(amendment, self.context),
         )
         self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
         self.subsystems = subsystems(self)
@@ -202,6 +216,7 @@ class Server:
             self.federation,
             self.routes,
             self.publisher,
+            self.membership_exchange.serve,
         )
 
     # -- composition -----------------------------------------------------------------------
@@ -296,6 +311,7 @@ class Server:
         if self.federation is not None:
             self.federation.start(self._scope, self.network.connections, self.port.limiter)
         _ = self._scope.supervise("membership", membership.follow_log)
+        _ = self._scope.supervise("membership-exchange", self.membership_exchange.run)
         if takeover is not None:
             _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())

@@ -29,6 +29,7 @@ class Purpose(Enum):
     RPC_GRPC = (8, "consul/rpc-grpc")
     WAN_GOSSIP_PACKET = (None, "consul/wan-gossip/packet")
     WAN_GOSSIP_STREAM = (None, "consul/wan-gossip/stream")
+    MEMBERSHIP = (None, "proconsul/membership")
 
     def __init__(self, type_byte: int | None, alpn: str) -> None:
         self.type_byte = type_byte

@@ -99,6 +99,9 @@ class MembershipTracker:
         `Membership.encode`. Raises Raft's errors, and `DomainError` beside a server of Consul.
         """
         context, added = self._context, Membership.of(*rows)
+        if rows and not self.storable(added):
+            self.learn(added)
+            return self.current
         async with self._committing:
             for key, value in self.storable(self.refresh().merged(added)).items():
                 if self._stored.get(key) != value:

@@ -13,7 +13,13 @@ from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.client import insecure
 from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.server.enrolment import serve_enrolment
-from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener, StreamSlot
+from proconsul.rpc.server.listener import (
+    Handlers,
+    ListenerConfig,
+    RpcListener,
+    StreamHandler,
+    StreamSlot,
+)
 from proconsul.rpc.server.session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.runtime.workers import load
@@ -43,6 +49,7 @@ class ServerPort:
         tunnel: WanTunnel | None,
         routes: ServerRoutes,
         publisher: EventPublisher,
+        on_membership: StreamHandler,
     ) -> None:
         """`own` is the event loop on which connections are accepted."""
         config, identity = context.config, context.config.identity
@@ -63,6 +70,7 @@ class ServerPort:
         handlers = Handlers(
             on_rpc=self._serve_rpc,
             on_grpc=self._serve_grpc,
+            on_membership=on_membership,
             on_raft=raft.serve,
             on_snapshot=snapshots.serve,
             on_wan_packet=tunnel.ingest_packets if tunnel else _refuse,

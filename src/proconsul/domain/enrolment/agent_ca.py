@@ -158,6 +158,12 @@ class AgentCaState(Struct, frozen=True):
         """Returns this datacenter's signer under `root`, if it has one."""
         return next((signer for signer in self.signers if signer.root == root), None)
 
+    def merged(self, other: AgentCaState) -> AgentCaState:
+        """Returns the later trust, with all keys that it accepts. Ours count if both have one for a root."""
+        added = (signer for signer in other.signers if self.signer(signer.root) is None)
+        trust = other.trust if self.trust.progress < other.trust.progress else self.trust
+        return replace(self, signers=(*self.signers, *added)).with_trust(trust)
+
     def with_trust(self, trust: Trust) -> AgentCaState:
         """Returns the state with `trust`, and without the keys that it has retired or revoked."""
         valid = {signer.key_id for signer in trust.signers if not signer.revoked}

@@ -1,6 +1,7 @@
-"""Spreads the roles among all servers, and stores them in each datacenter's Raft.
+"""Spreads the roles of the datacenters by RPC, and stores the membership record in Raft.
 
-Roles are only ever pulled. No request carries them, so no client, token or gossip key can announce an epoch.
+Clients, older builds and federations without mutual TLS cannot use `federation.membership`. They pull the
+roles when a tag hints at news. No request carries them, so no client can announce an epoch.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.replication.fingerprint import federation_fingerprint
+from proconsul.server.replication.fingerprint import Fingerprint, federation_fingerprint
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 
@@ -58,6 +59,10 @@ class RoleExchange:
         for server in self._routes.servers(request.source_datacenter):
             if server.node == request.source_node:
                 await self.fetch(server)
+        return self.describe()
+
+    def describe(self) -> RolesResponse:
+        """Returns this server's roles, and what identifies its federation."""
         roles, own = self._membership.refresh().roles, federation_fingerprint(self._context.store)
         return RolesResponse(
             self._identity.primary_datacenter, roles, own.cluster_id, own.acls_created_ns
@@ -65,36 +70,41 @@ class RoleExchange:
 
     async def fetch(self, server: Destination, digest: str = "") -> None:
         """Merges a server's roles, unless `digest` is that of ours. Raises as `call` does."""
-        is_local = server.datacenter == self._identity.datacenter
-        if not is_local and not self._routes.heard_from_leader():
-            raise NoLeaderError  # without our state, we do not know which datacenters were removed
-        if digest == self._digest():
-            return
-        theirs = await self.call(server, methods.FEDERATION_ROLES, RolesRequest())
-        ours, roles = self._membership.refresh().roles, theirs.roles
-        if not is_local:
-            if server.datacenter in ours.removed or not self._is_same_federation(theirs):
-                return
+        if digest != self._digest():
+            theirs = await self.call(server, methods.FEDERATION_ROLES, RolesRequest())
+            self.accept(server.datacenter, theirs)
+
+    def accept(self, datacenter: str, theirs: RolesResponse) -> bool:
+        """Merges the roles of an authenticated server. Returns False if its datacenter does not count.
+
+        Raises `NoLeaderError` while this server cannot know which datacenters were removed.
+        """
+        record, roles = self._membership.refresh(), theirs.roles
+        ours = record.roles
+        if datacenter != self._identity.datacenter:
+            if not (record.machines or self._routes.heard_from_leader()):
+                raise NoLeaderError
+            if datacenter in ours.removed or not self._is_same_federation(theirs):
+                return False
             if ours.is_void(roles.latest):
                 log.error(
                     "ignoring a promotion of a removed datacenter whose name was admitted again; stop its"
                     " old servers and erase their data: datacenter=%s", roles.latest.primary,
                 )  # fmt: skip
-                return
+                return False
             if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
                 # A promotion also deposes a primary that it did not know of, because files were edited.
                 roles = roles.merged(Roles(primaries=(self._identity.primary_datacenter,)))
         self._membership.learn(Membership(roles))
+        return True
 
     def _is_same_federation(self, theirs: RolesResponse) -> bool:
         """Datacenters in one WAN pool may each be their own primary, and then share no data."""
         primaries = {self._identity.primary_datacenter, *self._membership.roles.primaries}
         if primaries & {theirs.primary, *theirs.roles.primaries}:
             return True
-        own = federation_fingerprint(self._context.store)
-        if own.acls_created_ns and theirs.acls_created_ns:
-            return own.acls_created_ns == theirs.acls_created_ns
-        return bool(own.cluster_id) and own.cluster_id == theirs.cluster_id
+        other = Fingerprint(theirs.cluster_id, acls_created_ns=theirs.acls_created_ns)
+        return federation_fingerprint(self._context.store).is_same_federation(other)
 
     def _digest(self) -> str:
         text = f"{self._identity.primary_datacenter} {ROLES.encode(self._membership.roles)}"
@@ -139,7 +149,7 @@ class RoleExchange:
             if is_promoted:
                 await context.update_record(RECONCILED, lambda _: roles.latest)
         except DomainError as error:
-            log.error("failed to store the roles of the datacenters: %s", error)
+            log.error("failed to store the membership record: %s", error)
 
     async def store_forever(self) -> None:
         """Calls `store` after each change."""

@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import accumulate
 
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import Datacenter, Membership
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
     FEDERATION_UPSERT,
@@ -23,13 +25,21 @@ from proconsul.domain.federation.states import (
 )
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.requirements import without_guarded_fields
+from proconsul.federation.states.recorded import (
+    AHEAD_NS_MAX,
+    is_permanent,
+    newer_states,
+    recorded_state,
+)
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.runtime.backoff import remote_backoff
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import token_hint
 from proconsul.server.routes import ServerRoutes
+from proconsul.state.watch import Watch
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation_state_anti_entropy")
@@ -38,6 +48,8 @@ RESEND_S = 60.0
 """If a state that we wrote has not come back by replication after this time, it is written again."""
 
 WAIT_S = 300.0
+RECORD_PAUSE_S = 0.5
+"""Two clusters that claim one datacenter's name would otherwise refute each other without a pause."""
 
 
 def sort_gateways(nodes: Sequence[CheckServiceNode]) -> list[CheckServiceNode]:
@@ -65,6 +77,10 @@ def _used(gateway: CheckServiceNode) -> object:
     )
 
 
+class _TooLargeError(DomainError):
+    """The gateways do not fit into a request."""
+
+
 def _check_size(gateways: list[CheckServiceNode]) -> None:
     """Raises `DomainError` as soon as the gateways are too large for a request.
 
@@ -72,7 +88,7 @@ def _check_size(gateways: list[CheckServiceNode]) -> None:
     """
     rows = (row for each in gateways for row in (each.node, each.service, *(each.checks or ())))
     if any(size > LARGE_REQUEST_BYTES_MAX for size in accumulate(len(encode(row)) for row in rows)):
-        raise DomainError(
+        raise _TooLargeError(
             f"the mesh gateways and their checks have more than {LARGE_REQUEST_BYTES_MAX} bytes: "
             "remove checks from their nodes"
         )
@@ -95,8 +111,7 @@ class FederationStateAntiEntropy:
         clock = asyncio.get_running_loop().time
         while True:
             published = self._published()
-            # All datacenters store this copy, whichever release they run.
-            gateways = without_guarded_fields(sort_gateways(self._local_gateways()))
+            gateways = self._shared_gateways()
             settled = published is not None and are_same(gateways, published.mesh_gateways or ())
             if settled:
                 sent = None  # If a restore in the primary takes it back, it is sent without delay.
@@ -120,6 +135,46 @@ class FederationStateAntiEntropy:
                 log.info("federation state anti-entropy synced: %d gateways", len(gateways))
                 sent, sent_at, complained = gateways, clock(), ""
 
+    async def keep_recorded(self) -> None:
+        """Keeps our gateways in the membership record, also while the primary does not answer."""
+        context = self._context
+        while True:
+            watch, record = context.store.catalog.mesh_gateways().watch, context.membership.current
+            with suppress(_TooLargeError):  # `run` reports it
+                await self._record(self._shared_gateways())
+            await asyncio.sleep(RECORD_PAUSE_S)
+            await _next_change(context, record, watch)
+
+    async def _record(self, gateways: list[CheckServiceNode]) -> FederationState:
+        """Returns our state. Its time is later than that of every known version with other gateways."""
+        _check_size(gateways)
+        context, now_ns = self._context, self._context.unix_ns()
+        name, record = context.datacenter, context.membership.refresh()
+        recorded, row = recorded_state(record, name), record.datacenters.get(name)
+        wrong = (
+            state.updated_at_ns
+            for state in (recorded, self._published())
+            if state and not are_same(gateways, state.mesh_gateways or ())
+        )
+        wrong_ns = max((at_ns for at_ns in wrong if at_ns < now_ns + AHEAD_NS_MAX), default=0)
+        if recorded and recorded.updated_at_ns > wrong_ns:
+            return recorded
+        version_ns = max(now_ns, wrong_ns + 1, row.version_ns + 1 if row else 0)
+        state = FederationState(name, gateways, raw_updated_at=raw_time(version_ns))
+        incarnation = record.roles.incarnation(name)
+        is_current = name not in record.roles.removed and not (
+            row and row.incarnation > incarnation
+        )
+        if context.config.federates_through_gateways and is_current:
+            await context.membership.commit(
+                Datacenter(name, incarnation, version_ns, encode(state))
+            )
+        return state
+
+    def _shared_gateways(self) -> list[CheckServiceNode]:
+        """All datacenters store this copy, whichever release they run."""
+        return sort_gateways(without_guarded_fields(self._local_gateways()))
+
     def _published(self) -> FederationState | None:
         return self._context.store.federation.get(self._context.datacenter).value
 
@@ -135,11 +190,7 @@ class FederationStateAntiEntropy:
             await next_change(watches, deadline - clock())
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
-        _check_size(gateways)
-        context = self._context
-        state = FederationState(
-            context.datacenter, gateways, raw_updated_at=raw_time(context.unix_ns())
-        )
+        context, state = self._context, await self._record(gateways)
         if context.config.identity.is_primary:
             await commit_state(context, FEDERATION_UPSERT, state)
         else:
@@ -166,6 +217,25 @@ async def commit_state(context: ServerContext, operation: str, state: Federation
     await context.apply(MessageType.FEDERATION_STATE, request)
 
 
+async def route_by_record(context: ServerContext) -> None:
+    """Commits the gateways of other datacenters as soon as the membership record has later ones."""
+    store, is_managed = context.store, context.config.agent_ca.enabled
+    while True:
+        record = context.membership.refresh()
+        states = newer_states(record, store, with_missing=is_managed)
+        if state := next((row for row in states if row.datacenter != context.datacenter), None):
+            await commit_state(context, FEDERATION_UPSERT, state)
+        else:
+            await _next_change(context, record, store.federation.all().watch)
+
+
+async def _next_change(context: ServerContext, record: Membership, watch: Watch) -> None:
+    async with TaskScope("change") as scope:
+        changes = context.membership.next_change(record), next_change((watch,), RESEND_S)
+        tasks = [scope.spawn("change", change) for change in changes]
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+
+
 async def prune_forever(context: ServerContext, routes: ServerRoutes) -> None:
     """Deletes states of datacenters that the WAN pool does not know. Runs on the primary's leader."""
     while True:
@@ -176,7 +246,8 @@ async def prune_forever(context: ServerContext, routes: ServerRoutes) -> None:
 async def prune(context: ServerContext, routes: ServerRoutes) -> list[str]:
     """Does so once and returns the datacenters' names. Failures are logged and repeated next time."""
     states = context.store.federation.all().value
-    gone = [state.datacenter for state in states if not routes.knows_datacenter(state.datacenter)]
+    unknown = (row.datacenter for row in states if not routes.knows_datacenter(row.datacenter))
+    gone = [name for name in unknown if not is_permanent(context, name)]
     for name in gone:
         log.info("pruning stale federation state: datacenter=%s", name)
         try:

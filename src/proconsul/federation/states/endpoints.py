@@ -11,7 +11,11 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.federation import states as f
 from proconsul.domain.log.messages import MessageType
-from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, prune_forever
+from proconsul.federation.states.anti_entropy import (
+    FederationStateAntiEntropy,
+    prune_forever,
+    route_by_record,
+)
 from proconsul.federation.states.replication import FederationStates
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc import methods
@@ -98,6 +102,9 @@ def federation_states(
     if config.federation_anti_entropy:
         leader_routines["federation-state-anti-entropy"] = publisher.run
         primary_routines["federation-state-pruning"] = lambda: prune_forever(context, routes)
+        if config.federates_through_gateways:
+            leader_routines["recorded-gateways"] = publisher.keep_recorded
+            leader_routines["recorded-routes"] = lambda: route_by_record(context)
     endpoints = [
         Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, states.apply),
         Endpoint(methods.FEDERATION_STATE_GET, Cost.POINT, states.get),

@@ -21,6 +21,7 @@ from proconsul.domain.federation.states import (
 )
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy, commit_state
+from proconsul.federation.states.recorded import is_outdated, is_permanent
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
@@ -100,13 +101,28 @@ class FederationStates:
         Only deletions need the known primary. Each datacenter reports its own gateways, and without
         these routes we could not reach a primary that is being restored.
         """
-        todo = diff(self._context.store.federation.all().value, rows, last_index)
+        todo = self._without_rewinds(
+            diff(self._context.store.federation.all().value, rows, last_index)
+        )
         progress.begin(len(todo.deletions) + len(todo.updates))
         for state in todo.updates:
             replica = replace(state, primary_modify_index=state.modify_index)
             await progress.apply(partial(commit_state, self._context, FEDERATION_UPSERT, replica))
         if todo.deletions:
             await self._delete(todo.deletions, progress)
+
+    def _without_rewinds(self, todo: Diff) -> Diff:
+        """Our own state is always copied, since that shows us what the primary believes."""
+        context, record = self._context, self._context.membership.refresh()
+        own = context.datacenter
+        return Diff(
+            [
+                row
+                for row in todo.deletions
+                if row.datacenter == own or not is_permanent(context, row.datacenter)
+            ],
+            [row for row in todo.updates if row.datacenter == own or not is_outdated(record, row)],
+        )
 
     async def _delete(self, missing: Sequence[FederationState], progress: RoundProgress) -> None:
         try:

@@ -35,12 +35,14 @@ class DirectDialer:
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         """Connects to the server's address. Raises `HopError`, also for WAN gossip, which needs a gateway."""
-        if purpose.type_byte is None:
+        if purpose.type_byte is None and not (purpose is Purpose.MEMBERSHIP and self._tls):
             raise HopError(
                 DialStage.RPC, to.datacenter, f"{purpose.alpn} exists through mesh gateways only"
             )
         stream = await connect_to_server(to, self._source, deadline)
         try:
+            if purpose.type_byte is None:
+                return await self._native_tls(stream, to, purpose.alpn, deadline)
             stream = await self._start_tls(stream, to, deadline)
             await stream.write(bytes((purpose.type_byte,)))
         except TlsError as error:
@@ -55,6 +57,18 @@ class DirectDialer:
             stream.abort()
             raise
         return stream
+
+    async def _native_tls(
+        self, stream: PushStream, to: Destination, alpn: str, deadline: float
+    ) -> PushStream:
+        assert self._tls is not None
+        name, context = (
+            server_name(to.datacenter, self._domain),
+            self._tls.client(verify=True, alpn=alpn),
+        )
+        return await client_handshake(
+            stream, context, deadline=deadline, server_name=name, needed_name=name, alpn=alpn
+        )
 
     async def _start_tls(self, stream: PushStream, to: Destination, deadline: float) -> PushStream:
         tls = self._tls

@@ -83,7 +83,7 @@ class ListenerConfig(Struct, frozen=True):
 class Handlers(Struct, frozen=True):
     """The handlers by purpose. `on_rpc` gets single connections and every multiplexed stream.
 
-    `on_rpc`, `on_grpc`, `on_snapshot`, `on_insecure_rpc` and `on_enrolment` run on the main loop.
+    All but those for Raft and gossip run on the main loop.
     """
 
     on_rpc: StreamHandler
@@ -93,6 +93,7 @@ class Handlers(Struct, frozen=True):
     on_wan_stream: StreamHandler
     on_insecure_rpc: StreamHandler | None = None
     on_enrolment: StreamHandler | None = None
+    on_membership: StreamHandler | None = None
     on_grpc: Callable[[StreamSlot, PushStream], Awaitable[None]] | None = None
 
 
@@ -297,6 +298,9 @@ class RpcListener:
                 await handlers.on_wan_packet(stream)
             case Purpose.WAN_GOSSIP_STREAM:
                 await handlers.on_wan_stream(stream)
+            case Purpose.MEMBERSHIP:
+                if handlers.on_membership is not None:
+                    await self._on_main_loop(handlers.on_membership, stream, connection)
             case Purpose.RPC_GOSSIP:
                 log.error("network areas are not served: conn=%s", _from(stream.peer))
 
@@ -392,7 +396,7 @@ class RpcListener:
         if purpose is Purpose.RAFT:
             needed = server_name(self._config.datacenter, domain)
             allowed = needed in peer.dns_names
-        elif purpose in {Purpose.WAN_GOSSIP_PACKET, Purpose.WAN_GOSSIP_STREAM}:
+        elif purpose in {Purpose.WAN_GOSSIP_PACKET, Purpose.WAN_GOSSIP_STREAM, Purpose.MEMBERSHIP}:
             needed = server_name("<datacenter>", domain)
             allowed = any(is_server_name(name, domain) for name in peer.dns_names)
         else:

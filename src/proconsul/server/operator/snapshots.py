@@ -10,7 +10,7 @@ import asyncio
 import logging
 import tempfile
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
@@ -26,6 +26,7 @@ from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import WorkerPool, load
+from proconsul.state.amendment import Amendment, amend
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
 from proconsul.state.tables import Tables
@@ -69,7 +70,10 @@ class Snapshots:
         routes: ServerRoutes,
         leadership: ServerLeadership,
         dialer: Dialer,
+        amendment: Callable[[], Amendment | None],
     ) -> None:
+        """`amendment()` returns what a restore must not rewind, or None."""
+        self._amendment = amendment
         self._context, self._raft, self._routes = context, raft, routes
         self._leadership = leadership
         # With common slots, two followers that pass requests to each other would wait for each other.
@@ -211,6 +215,8 @@ class Snapshots:
             if meta.version > SNAPSHOT_VERSION:
                 raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
             await self._check(state, force=force)
+            if (amendment := self._amendment()) is not None:
+                await asyncio.to_thread(amend, state, meta.index, amendment)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             replacing = self._replace(meta, state, for_state.pop_all())

@@ -57,6 +57,12 @@ class Fingerprint(Struct, frozen=True):
             return "it lacks the known config entries"
         return ""
 
+    def is_same_federation(self, other: Fingerprint) -> bool:
+        """Compares the parts that all datacenters share, and that a promotion keeps."""
+        if self.acls_created_ns and other.acls_created_ns:
+            return self.acls_created_ns == other.acls_created_ns
+        return bool(self.cluster_id) and self.cluster_id == other.cluster_id
+
     def updated(self, seen: Fingerprint) -> Fingerprint:
         """Adds a later view of the same cluster. Old roots stay, since a restore can bring them back."""
         return Fingerprint(

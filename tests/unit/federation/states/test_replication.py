@@ -36,7 +36,9 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter, remote_backoff
 from proconsul.runtime.wakeup import Signal
+from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.replicator import RateLimits, Replicator
+from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
@@ -71,13 +73,20 @@ class FakeServer:
     def __post_init__(self) -> None:
         """Adds the parts of a `ServerContext` that the loops use."""
         identity = Identity("s", "i", self.datacenter, self.primary_datacenter)
-        self.config = SimpleNamespace(identity=identity, replication_token=str)
+        self.config = SimpleNamespace(
+            identity=identity,
+            replication_token=str,
+            agent_ca=SimpleNamespace(enabled=False),
+            federates_through_gateways=False,
+        )
+        self.membership = MembershipTracker(self)
         self.metrics, self.unix_ns = Metrics(), lambda: 1_700_000_000_000_000_000
         self.primary = SimpleNamespace(verify=AsyncMock(), read=self.call)
         self.waiters: set[Callable[[], None]] = set()
         watch = SimpleNamespace(add=self.waiters.add, cancel=self.waiters.discard)
         found = partial(SimpleNamespace, watch=watch)
         self.store = SimpleNamespace(
+            metadata=Store().metadata,
             catalog=SimpleNamespace(mesh_gateways=lambda: found(value=self.gateways)),
             federation=SimpleNamespace(
                 all=lambda: found(value=[self.own[name] for name in sorted(self.own)]),

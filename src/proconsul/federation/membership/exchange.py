@@ -1,0 +1,182 @@
+"""Decides with whom and when a server exchanges the membership record.
+
+A leader calls every other datacenter, and a follower calls its leader. A server without a leader calls
+everybody, since it may lack the very rows that an election needs. Contact in one direction is enough.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import aclosing
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
+from proconsul.federation.membership import authority
+from proconsul.federation.membership.protocol import Hello, Session, Summary
+from proconsul.federation.primary.exchange import RoleExchange
+from proconsul.federation.states.recorded import is_plausible
+from proconsul.federation.transport.names import ANY_NODE, PLACEHOLDER_ADDRESS
+from proconsul.net.stream import PeerInfo, Stream
+from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.routes import ServerRoutes
+from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import LogDeduplicator
+
+log = logging.getLogger("proconsul.federation")
+
+INTERVAL_S = 30.0
+"""Between two exchanges with one partner, if nothing has changed."""
+RETRY_S_MIN, RETRY_S_MAX = 0.25, 8.0
+PARTNERS_S = 2.0
+GREETING_S, TRANSFER_S = 5.0, 120.0
+
+
+class MembershipExchange:
+    """One server's part. It is idle unless the servers manage the CA, or federate through gateways."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        router: Router,
+        routes: ServerRoutes,
+        dialer: Dialer,
+        roles: RoleExchange,
+    ) -> None:
+        self._context, self._membership = context, context.membership
+        self._router, self._routes, self._dialer, self._roles = router, routes, dialer, roles
+        self._is_managed = context.config.agent_ca.enabled
+        self._is_enabled = self._is_managed or context.config.federates_through_gateways
+        self._summary = Summary(Membership())
+        self._refusals = LogDeduplicator()
+        self.exchanged_at: dict[str, float] = {}
+        """By datacenter: the loop's time of the last exchange in either direction."""
+
+    async def run(self) -> None:
+        """Keeps one task for each partner, until it is cancelled."""
+        tasks: dict[Destination, asyncio.Task[None]] = {}
+        async with TaskScope("membership") as scope:
+            while self._is_enabled:
+                partners = self._partners()
+                for gone in [to for to, task in tasks.items() if to not in partners or task.done()]:
+                    tasks.pop(gone).cancel()
+                for new in partners - tasks.keys():
+                    tasks[new] = scope.spawn(new.datacenter, self._keep_in_touch(new))
+                await self._membership.changed.wait(PARTNERS_S)
+            await asyncio.Future()
+
+    async def spread(self) -> dict[str, str]:
+        """Calls all other datacenters now. Returns the error of each, or "" if it has our rows."""
+        partners = sorted(self._remote_partners(), key=lambda to: to.datacenter)
+        errors = await run_concurrently("spread", map(self.call, partners))
+        return {to.datacenter: error for to, error in zip(partners, errors, strict=True)}
+
+    async def call(self, to: Destination) -> str:
+        """Exchanges the record with a server. Returns the reason if that fails, and otherwise ""."""
+        deadline = asyncio.get_running_loop().time() + GREETING_S
+        try:
+            async with aclosing(
+                await self._dialer.dial(to, Purpose.MEMBERSHIP, deadline)
+            ) as stream:
+                await self._exchange(stream, is_caller=True)
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to exchange the membership record with %s: %s", to.datacenter, error)
+            return str(error) or "timeout"
+        return ""
+
+    async def serve(self, stream: Stream) -> None:
+        """Answers the call of another server."""
+        try:
+            if self._is_enabled:
+                await self._exchange(stream, is_caller=False)
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to exchange the membership record with a caller: %s", error)
+
+    # -- partners
+
+    def _partners(self) -> set[Destination]:
+        if self._context.is_leader:
+            return self._remote_partners()
+        identity, leader = self._context.config.identity, self._routes.leader()
+        local = {
+            server.destination
+            for server in self._router.servers(identity.datacenter)
+            if server.has(Capability.MEMBERSHIP) and server.node != identity.node_name
+        }
+        if leader in local:
+            return {leader}
+        return local | self._remote_partners() if self._is_managed else set()
+
+    def _remote_partners(self) -> set[Destination]:
+        context, record = self._context, self._membership.current
+        names = {*record.datacenters, *self._router.datacenters()} - record.roles.removed
+        partners = set()
+        for name in names - {context.datacenter}:
+            known = self._router.servers(name)
+            capable = [row.destination for row in known if row.has(Capability.MEMBERSHIP)]
+            is_recorded = name in record.datacenters and (self._is_managed or not known)
+            if not context.config.federates_through_gateways:
+                partners.update(capable[:1])
+            elif capable or is_recorded:
+                # The address is used only for a datacenter that is reached without gateways.
+                address = min((to.address for to in capable), default=PLACEHOLDER_ADDRESS)
+                partners.add(Destination(name, ANY_NODE, address))
+        return partners
+
+    async def _keep_in_touch(self, partner: Destination) -> None:
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        while True:
+            sent = self._membership.refresh()
+            if await self.call(partner):
+                pause_s = backoff.fail()
+            else:
+                backoff.reset()
+                pause_s = INTERVAL_S
+            await self._membership.next_change(sent, pause_s)
+
+    # -- one exchange
+
+    async def _exchange(self, stream: Stream, *, is_caller: bool) -> None:
+        identity, record = self._context.config.identity, self._membership.refresh()
+        if self._summary.record is not record:
+            self._summary = Summary(record)
+        summary, session = self._summary, Session(stream, is_caller=is_caller)
+        name = identity.datacenter, identity.node_name.lower()
+        own = Hello(*name, self._roles.describe(), tuple(record.members(*name)), summary.digest)
+        async with asyncio.timeout(GREETING_S):
+            hello = await session.greet(own, partial(self._authenticate, stream.peer))
+        if hello.digest != own.digest:
+            async with asyncio.timeout(TRANSFER_S):
+                await session.reconcile(summary, partial(self._learn, stream.peer, hello))
+        self.exchanged_at[hello.datacenter] = asyncio.get_running_loop().time()
+
+    def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
+        """Learns the roles too, because they decide whose rows are believed."""
+        try:
+            authority.authenticate(self._context, peer, hello)
+        except DomainError as error:
+            if self._refusals.should_log("", asyncio.get_running_loop().time()):
+                log.warning("refusing to exchange the membership record: %s", error)
+            raise
+        if not self._roles.accept(hello.datacenter, hello.federation):
+            raise DomainError(f"{hello.datacenter} was removed, or belongs to another federation")
+
+    def _learn(self, peer: PeerInfo, sender: Hello, rows: Membership) -> None:
+        self._authenticate(peer, sender)  # it may have been revoked since its hello
+        now_ns, roles = self._context.unix_ns(), self._membership.roles
+        sound = {
+            name: row
+            for name, row in rows.datacenters.items()
+            if is_plausible(row, now_ns) and row.incarnation <= roles.incarnation(name)
+        }
+        rows = replace(rows, roles=Roles(), datacenters=sound)
+        self._membership.learn(authority.credible(self._context, sender, rows))

@@ -1,0 +1,92 @@
+"""One exchange of the membership record between two servers, on a stream with mutual TLS.
+
+It is push-pull anti-entropy (Demers et al., 1987) in up to three round trips: a `Hello`, the hashes of all
+rows, and the rows that the other side lacks. The caller speaks first. Each message is JSON after a
+big-endian length of four bytes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+from proconsul.domain.base import prepared
+from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.net.stream import Stream
+from proconsul.util.errors import WireError
+
+T = TypeVar("T")
+
+HELLO_BYTES_MAX = 256 << 10
+"""It is read before the sender is known to be listed."""
+MESSAGE_BYTES_MAX = 64 << 20
+"""Enough for 80,000 machines."""
+
+
+class Hello(msgspec.Struct, frozen=True):
+    """Introduces a server. The receiver compares it with the certificate."""
+
+    datacenter: str
+    node: str
+    federation: RolesResponse
+    machines: tuple[ListedMachine, ...]
+    """The sender's own rows, in case the receiver's copy lacks them."""
+    digest: str
+
+
+class Summary:
+    """The encoded rows of a copy by their hashes, and one digest of them all."""
+
+    def __init__(self, record: Membership) -> None:
+        self.record = record
+        self.rows = {_hash(key + value): (key, value) for key, value in record.encode().items()}
+        self.digest = _hash("".join(sorted(self.rows)))
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+class Session:
+    """Its methods raise `ProconsulError`. The caller sets the deadline and closes the stream."""
+
+    def __init__(self, stream: Stream, *, is_caller: bool) -> None:
+        self._stream, self._is_caller = stream, is_caller
+
+    async def greet(self, own: Hello, authenticate: Callable[[Hello], None]) -> Hello:
+        """Returns the other side's hello. `authenticate` raises if that side does not belong."""
+        return await self._swap(own, Hello, authenticate, HELLO_BYTES_MAX)
+
+    async def reconcile(self, own: Summary, learn: Callable[[Membership], None]) -> None:
+        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them."""
+        theirs = await self._swap(frozenset(own.rows), frozenset[str], lambda _: None)
+        missing = dict(row for digest, row in own.rows.items() if digest not in theirs)
+        await self._swap(missing, dict[str, str], lambda rows: learn(Membership.decode(rows)))
+
+    async def _swap(
+        self, own: T, kind: type[T], handle: Callable[[T], None], bytes_max: int = MESSAGE_BYTES_MAX
+    ) -> T:
+        """The called side responds only after `handle` has returned."""
+        if self._is_caller:
+            await self._send(own)
+        size = int.from_bytes(await self._stream.read_exactly(4))
+        if size > bytes_max:
+            raise WireError(f"a message of {size} bytes is too large for the membership exchange")
+        try:
+            theirs: T = msgspec.json.decode(
+                await self._stream.read_exactly(size), type=prepared(kind)
+            )
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            raise WireError(f"invalid message in the membership exchange: {error}") from error
+        handle(theirs)
+        if not self._is_caller:
+            await self._send(own)
+        return theirs
+
+    async def _send(self, message: object) -> None:
+        data = msgspec.json.encode(message)
+        await self._stream.write(len(data).to_bytes(4) + data)

@@ -1,0 +1,74 @@
+"""Merges the membership record into a snapshot before it is restored, so that no server ever serves less."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
+from proconsul.domain.federation import states as f
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.system_metadata import (
+    DELETE,
+    UPSERT,
+    SystemMetadataEntry,
+    SystemMetadataRequest,
+)
+from proconsul.federation.states.recorded import newer_states
+from proconsul.server.context import ServerContext
+from proconsul.server.replication.fingerprint import Fingerprint, federation_fingerprint
+from proconsul.state.store import Store
+
+log = logging.getLogger("proconsul.federation")
+
+
+def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | None:
+    """Returns a function that yields the commands for a snapshot's state, or None if none are needed.
+
+    That function does not touch the server, so a thread may run it.
+    """
+    membership, store = context.membership, context.store
+    if not (rows := membership.storable(membership.refresh())):
+        return None
+    if not (store.metadata.has_records() or context.config.agent_ca.enabled):
+        return None  # a server of Consul is in Raft, and the roles stay in memory
+    ca = store.metadata.get(AGENT_CA).value
+    return partial(_commands, Membership.decode(rows), ca, federation_fingerprint(store))
+
+
+def _commands(
+    record: Membership, ca: AgentCaState | None, fingerprint: Fingerprint, restored: Store
+) -> Iterator[bytes]:
+    stored = restored.metadata.with_prefix(KEY_PREFIXES)
+    their_record, their_ca = Membership.decode(stored), restored.metadata.get(AGENT_CA).value
+    roots = {*record.trust.roots, *(ca.trust.roots if ca else ())}
+    is_ours = (
+        not roots
+        or not roots.isdisjoint(their_ca.trust.roots if their_ca else ())
+        or not record.machines.keys().isdisjoint(their_record.machines)
+        or fingerprint.is_same_federation(federation_fingerprint(restored))
+    )
+    if is_ours:
+        record = record.merged(their_record)
+        ca = ca.merged(their_ca) if ca and their_ca else ca or their_ca
+    else:
+        log.warning(
+            "the snapshot is of another federation, so its machines and its CA are left out"
+        )
+    rows = dict.fromkeys(stored, "") | record.encode() | {AGENT_CA.key(): AGENT_CA.encode(ca)}
+    for key, value in rows.items():
+        if restored.metadata.row(key).value != value:
+            entry = SystemMetadataEntry(key, value)
+            request = SystemMetadataRequest(op=UPSERT if value else DELETE, entry=entry)
+            yield encode_command(MessageType.SYSTEM_METADATA, request)
+    for state in newer_states(record, restored, with_missing=True):
+        yield _state_command(f.FEDERATION_UPSERT, state)
+    for name in sorted(record.roles.removed):
+        yield _state_command(f.FEDERATION_DELETE, f.FederationState(name))
+
+
+def _state_command(operation: str, state: f.FederationState) -> bytes:
+    request = f.FederationStateRequest(op=operation, state=state)
+    return encode_command(MessageType.FEDERATION_STATE, request)

@@ -1,0 +1,35 @@
+"""Applies commands to a snapshot's state in a file, before that state is restored."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import BinaryIO, TypeAlias
+
+from proconsul.domain.errors import RestoreError
+from proconsul.state.errors import FsmError, StateError
+from proconsul.state.fsm import Fsm
+from proconsul.state.store import Store
+
+Amendment: TypeAlias = Callable[[Store], Iterable[bytes]]
+"""Returns the encoded commands that a snapshot with this state needs."""
+
+READ_BYTES = 256 << 10
+
+
+def amend(state: BinaryIO, index: int, amendment: Amendment) -> None:
+    """Rewrites the file. `index` is the snapshot's last. It blocks, and raises `RestoreError`."""
+    fsm = Fsm()
+    try:
+        state.seek(0)
+        fsm.restore(iter(partial(state.read, READ_BYTES), b""))
+        for command in amendment(fsm.store):
+            # Raft gives the restored state at least this index.
+            if isinstance(result := fsm.apply(index + 1, command), StateError):
+                raise RestoreError(f"failed to restore snapshot: {result}")
+        state.seek(0)
+        state.truncate()
+        state.writelines(fsm.snapshot())
+        state.flush()
+    except (FsmError, OSError) as error:
+        raise RestoreError(f"failed to restore snapshot: {error}") from error
