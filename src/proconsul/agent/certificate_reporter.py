@@ -7,13 +7,11 @@ from collections.abc import Sequence
 
 from proconsul.agent.certificates import AGENT_METRIC, Use
 from proconsul.agent.core import AgentCore
-from proconsul.domain.base import bytes_of
 from proconsul.domain.enrolment import held_certificates as held
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.gossip.core.serf import QueryEvent
 from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.runtime.scope import TaskScope
-from proconsul.wire.gotime import decode_time
 
 WAITING_MAX = 32
 """Further queries are dropped, since every member of the pool can send them."""
@@ -79,8 +77,8 @@ def _page(
             id=held.short_id(leaf.cert_pem),
             kind=held.LEAF,
             name=leaf.service,
-            begins_s=decode_time(bytes_of(leaf.raw_valid_after)) // 10**9,
-            ends_s=decode_time(bytes_of(leaf.raw_valid_before)) // 10**9,
+            begins_s=int(leaf.validity.begins_s),
+            ends_s=int(leaf.validity.ends_s),
             serial=leaf.serial_number.replace(":", "").lstrip("0"),
             signer_key=held.short_id(signer),
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address
@@ -143,8 +144,8 @@ class AutoEncrypt:
             try:
                 found = await leaves.get(self._leaf_request(), index, QUERY_S)
             except (ProconsulError, TimeoutError) as error:
-                if await asyncio.to_thread(_expired, self._tls.auto.cert_pem):
-                    log.warning("agent's client certificate has expired: node=%s error=%s",
+                if await asyncio.to_thread(_is_invalid, self._tls.auto.cert_pem):
+                    log.warning("agent's client certificate is not valid now: node=%s error=%s",
                                 settings.identity.node_name, error)  # fmt: skip
                     await self.obtain()
                     continue
@@ -189,9 +190,7 @@ def _signers(cert: IssuedCert) -> list[str]:
     return authorities_of(cert.cert_pem)
 
 
-def _expired(pem: str) -> bool:
-    import datetime
-
+def _is_invalid(pem: str) -> bool:
     from proconsul.pki.certificates import facts_of
 
-    return datetime.datetime.now(datetime.UTC) >= facts_of(pem).not_after
+    return bool(facts_of(pem).validity.fault(time.time()))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -35,6 +35,9 @@ from proconsul.pki.certificates import (
 BACKDATE = timedelta(hours=1)
 """Certificates are valid from this long before they are issued, because clocks differ."""
 ROOT_LIFETIME = timedelta(days=3650)
+AUTHORITY_BEGINS = datetime(1970, 1, 1, tzinfo=UTC)
+"""Roots and signers are valid from this day, and end no sooner than their predecessors. A wrong clock must
+not spoil them, because their replacement would need the connections that they secure."""
 CHAIN_MAX = 8
 """The certificates that a new root inherits. Each rotation adds one, or two after a promotion."""
 ADDRESSES_MAX = 16
@@ -69,7 +72,7 @@ def create_root(generation: int, now: datetime, previous: Signer | None = None) 
     own_id = key_id(public).hex()
     number = x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))
     subject = x509.Name([*common_name(f"{MANAGED_CA_NAME} {own_id[:16]}"), number])
-    builder = _builder(subject, subject, public, now, now + ROOT_LIFETIME, is_ca=True)
+    builder = _builder(subject, subject, public, now, _end(now, previous), is_ca=True)
     certificate = _sign(builder, key)
     signer = Signer(Root(own_id, generation, certificate), own_id, certificate, "", key)
     if previous is None:
@@ -141,8 +144,13 @@ def _requested_key(request: str) -> PublicKey:
 def _sign_ca(signer: Signer, subject: x509.Name, public: PublicKey, now: datetime) -> str:
     # There are no name constraints and no path length: any datacenter may become the primary.
     issuer = load_certificate(signer.certificate).subject
-    builder = _builder(subject, issuer, public, now, now + ROOT_LIFETIME, is_ca=True)
+    builder = _builder(subject, issuer, public, now, _end(now, signer), is_ca=True)
     return _sign(builder, signer.key) + signer.chain
+
+
+def _end(now: datetime, previous: Signer | None) -> datetime:
+    end = now + ROOT_LIFETIME
+    return max(end, load_certificate(previous.certificate).not_valid_after_utc) if previous else end
 
 
 def _builder(
@@ -154,8 +162,9 @@ def _builder(
     *,
     is_ca: bool,
 ) -> x509.CertificateBuilder:
+    begin = AUTHORITY_BEGINS if is_ca else now - BACKDATE
     return (
-        new_builder(subject, issuer, public, x509.random_serial_number(), now - BACKDATE, end)
+        new_builder(subject, issuer, public, x509.random_serial_number(), begin, end)
         .add_extension(key_usage(is_ca=is_ca), critical=True)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier(key_id(public)), critical=False)

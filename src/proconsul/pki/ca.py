@@ -251,6 +251,11 @@ def _builder_for_issuer(
             f"the CA's certificate has expired on {issuer.not_valid_after_utc:%F}: "
             "`proconsul certificates` says how to replace it"
         )
+    if now + BACKDATE < issuer.not_valid_before_utc:
+        raise CertificateError(
+            f"the CA's certificate is valid only from {issuer.not_valid_before_utc:%F %T} UTC: "
+            "compare the clocks of the servers"
+        )
     not_before = now - BACKDATE
     not_after = min(not_before + valid, issuer.not_valid_after_utc)
     return (

@@ -24,6 +24,7 @@ from proconsul.domain.mesh.ca.config import KEY_BITS_MAX
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.pki import der
 from proconsul.util.errors import ProconsulError
+from proconsul.util.validity import Validity
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
@@ -68,6 +69,10 @@ class CertificateFacts:
     key_type: str
     key_bits: int
     uris: tuple[str, ...]
+
+    @property
+    def validity(self) -> Validity:
+        return Validity(self.not_before.timestamp(), self.not_after.timestamp())
 
 
 def load_certificate(pem: str) -> x509.Certificate:

@@ -37,8 +37,10 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.wall_clock import until_clock_jumps
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.throttle import LogDeduplicator
+from proconsul.util.validity import Validity
 
 log = logging.getLogger("proconsul.agent.certificates")
 
@@ -114,7 +116,7 @@ class CertificateRenewer:
     def _seconds_until(self, share: float) -> float:
         """Returns the time until this share of the certificate's life is over; 0 if it is not valid."""
         held, now = claims_of(self._tls.certificate_pem), time.time()
-        if now < held.issued_s - agent_ca.BACKDATE.total_seconds():
+        if Validity(held.issued_s - agent_ca.BACKDATE.total_seconds(), held.ends_s).fault(now):
             return 0.0
         # Counting from the arrival keeps an agent whose clock is ahead from renewing without pause.
         begins = max(held.issued_s, self._renewed_s if self._renewed_s <= now else 0)
@@ -129,7 +131,7 @@ class CertificateRenewer:
                 max_query_time_ns=int(min(left_s + 0.01, WAIT_S) * 1e9),
             )
             with suppress(TimeoutError):  # a query that is repeated elsewhere would wait anew
-                async with asyncio.timeout(left_s + 1):
+                async with asyncio.timeout(left_s + 1), until_clock_jumps():
                     if (await self._call_servers(methods.AGENT_CA_TRUST, request)).index != index:
                         return
 

@@ -241,12 +241,21 @@ class CertificateAuthority:
                 if root not in kept:
                     log.info("pruning old unused root CA: id=%s", root.id)
             own = signer.intermediate_cert if signer else ""
-            if (rows := [_without_expired(root, own, now) for root in kept]) != roots:
+            if (
+                rows := [_without_expired(_clamped(root, now), own, now) for root in kept]
+            ) != roots:
                 await self.set_roots(rows)
 
 
 def _outlived(root: ca.CARoot, before_ns: int) -> bool:
     return not root.active and 0 < root.rotated_out_ns < before_ns
+
+
+def _clamped(root: ca.CARoot, now_ns: int) -> ca.CARoot:
+    """A root that was replaced while the clock was ahead must not stay trusted for that much longer."""
+    return (
+        replace(root, raw_rotated_out_at=raw_time(now_ns)) if root.rotated_out_ns > now_ns else root
+    )
 
 
 def _without_expired(root: ca.CARoot, signing_pem: str, now_ns: int) -> ca.CARoot:

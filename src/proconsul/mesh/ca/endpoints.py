@@ -20,6 +20,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
+from proconsul.mesh.ca.renewal import renew_forever, renew_root
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
 from proconsul.mesh.ca.trust import trust_mesh_roots
@@ -200,10 +201,13 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
             "ca-vault-tokens": partial(repeat, authority, renew_tokens),
             "ca-vault-keys": partial(repeat, authority, maintain_keys),
         },
-        primary_routines={"ca-handover": partial(hand_over, partial(sign_with_root, authority))},
+        primary_routines={
+            "ca-renewal": partial(renew_forever, authority, partial(renew_root, authority)),
+            "ca-handover": partial(hand_over, partial(sign_with_root, authority)),
+        },
         secondary_routines={
             "ca": secondary.follow,
-            "ca-renewal": secondary.renew_forever,
+            "ca-renewal": partial(renew_forever, authority, secondary.renew),
             "ca-handover": partial(hand_over, secondary.finish_handover),
         },
         loops=loops,

@@ -72,11 +72,12 @@ async def awaited_datacenters(
     ]
     # The last leaves of the previous key have to be renewed before it expires or its root is pruned.
     margin_ns = authority.provider().config.leaf_ttl_ns // 2
+    validity, now_ns = facts_of(previous.signing_cert).validity, context.unix_ns()
     deadlines_ns = [
-        facts_of(previous.signing_cert).not_after.timestamp() * 1e9 - margin_ns,
+        validity.ends_s * 1e9 - margin_ns,
         *(old.rotated_out_ns + margin_ns for old in old_roots if old and old.rotated_out_ns > 0),
     ]
-    if context.unix_ns() >= min(deadlines_ns):
+    if now_ns >= min(deadlines_ns) or validity.fault(now_ns / 1e9):
         return []
     accept_old = {name for name, roots in trusted.items() if previous.root_in(roots)}
     accept_new = {name for name, roots in trusted.items() if root.id in {row.id for row in roots}}

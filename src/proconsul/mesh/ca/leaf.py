@@ -2,8 +2,8 @@
 
 Follows agent/cache-types/connect_ca_leaf.go. The private key is made here and is not sent to the servers. A
 leaf is renewed when about half of its life is over. If its CA is no longer the active one, it is renewed
-within `SPREAD_S`, so that not all agents ask concurrently. If no trusted root leads to it, it is renewed
-immediately.
+within `SPREAD_S`, so that not all agents ask concurrently. If no trusted root leads to it, or if it is not
+valid by our clock, it is renewed immediately.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from operator import attrgetter
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert
 from proconsul.domain.options import DCSpecificRequest
@@ -33,10 +32,11 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
+from proconsul.runtime.wall_clock import until_clock_jumps
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.gotime import decode_time
+from proconsul.util.validity import Validity
 
 log = logging.getLogger("proconsul.agent.connect")
 
@@ -49,8 +49,6 @@ RENEW_FROM, RENEW_TO = 0.5, 0.6
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
 ENTRIES_MAX = 8192
 WAIT_S_DEFAULT, WAIT_S_MAX = 300.0, 600.0
-CLOCK_CHECK_S = 2.0
-"""The wall clock is compared with the loop's clock this often. A difference of as much counts as a jump."""
 IDLE_S = 600.0
 """Leaves that nobody asked for during this time are forgotten."""
 
@@ -73,9 +71,10 @@ class _Entry(Struct):
     """The key id of the CA that signed it."""
     authorities: frozenset[str] = frozenset()
     """The key ids of all CAs in its chain: if one of them is a trusted root's, it verifies."""
-    begins_at: float = 0.0
-    expires_at: float = 0.0
-    renew_at: float = 0.0
+    validity: Validity = Validity(0.0, 0.0)
+    share: float = RENEW_FROM
+    retry_at: float = 0.0
+    """The CA is not asked before this time."""
     forced_at: float = math.inf
     """When to request a new one although this one is valid for longer."""
     fetched_at: float = 0.0
@@ -87,9 +86,9 @@ class _Entry(Struct):
     keeping: asyncio.Task[None] | None = None
     changed: Signal = field(default_factory=Signal)
 
-    @property
-    def due_at(self) -> float:
-        return min(self.renew_at, self.forced_at)
+    def due_in_s(self, now: float) -> float:
+        due_in_s = min(self.validity.due_in_s(now, self.share), self.forced_at - now)
+        return max(due_in_s, self.retry_at - now)
 
 
 class LeafManager:
@@ -194,7 +193,7 @@ class LeafManager:
         self._forget(min(unsigned or unused, key=attrgetter("used_at")))
 
     async def _usable(self, entry: _Entry) -> bool:
-        if entry.cert is None or self._wall() >= entry.expires_at:
+        if entry.cert is None or self._wall() >= entry.validity.ends_s:
             return False
         trusted = await self._trusted(await self._current_roots())
         return not trusted.isdisjoint(entry.authorities)
@@ -215,18 +214,15 @@ class LeafManager:
                     self._roots_changed.fire()
 
     async def _follow_clock(self) -> None:
-        """Reschedules renewals when the wall clock jumps, as after a suspend. Timers do not notice that."""
-        clock = asyncio.get_running_loop().time
-        offset = self._wall() - clock()
+        """Reschedules renewals when the wall clock jumps."""
         while self._entries:
-            await asyncio.sleep(CLOCK_CHECK_S)
-            now = self._wall()
-            if abs(now - clock() - offset) > CLOCK_CHECK_S:
-                offset = now - clock()
-                for entry in self._entries.values():
-                    if now < entry.begins_at:
-                        entry.renew_at = now
-                self._roots_changed.fire()
+            async with until_clock_jumps(self._wall):
+                while self._entries:
+                    await self._roots_changed.wait(IDLE_S)
+            for entry in self._entries.values():
+                entry.retry_at, entry.forced_at, entry.rotation_at = 0.0, math.inf, 0.0
+                entry.refusals, entry.failures = 0, 0
+            self._roots_changed.fire()
 
     # -- making ----------------------------------------------------------------------------
 
@@ -264,6 +260,11 @@ class LeafManager:
             CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
         )
         signer, authorities = await compute(signers, reply.cert_pem)
+        validity, now = reply.validity, self._wall()
+        if not validity.may_replace(entry.validity, now) and await self._usable(entry):
+            raise DomainError(
+                f"the new leaf {validity.fault(now)}: compare the clocks here and on the servers"
+            )
         self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
         if (await self._current_roots()).roots != roots.roots:  # `_keep` has missed this change
             asyncio.get_running_loop().call_later(RETRY_S_MIN, self._roots_changed.fire)
@@ -271,15 +272,13 @@ class LeafManager:
     def _take(
         self, entry: _Entry, cert: IssuedCert, signer: str, authorities: frozenset[str]
     ) -> None:
-        begins = decode_time(bytes_of(cert.raw_valid_after)) / 1e9
-        ends = decode_time(bytes_of(cert.raw_valid_before)) / 1e9
-        part = self._rng.uniform(RENEW_FROM, RENEW_TO)
         entry.cert, entry.signer, entry.authorities = cert, signer, authorities
-        entry.begins_at, entry.expires_at = begins, ends
-        # If only our clock has jumped, every new leaf looks old. The CA must not be asked without a pause.
-        entry.renew_at = max(begins + part * (ends - begins), self._wall() + RETRY_S_MIN)
-        entry.forced_at, entry.rotation_at = math.inf, 0.0
-        entry.refusals, entry.failures = 0, 0
+        entry.validity, entry.share = cert.validity, self._rng.uniform(RENEW_FROM, RENEW_TO)
+        entry.retry_at, entry.forced_at, entry.rotation_at, entry.refusals = 0.0, math.inf, 0.0, 0
+        if entry.due_in_s(self._wall()) > 0:
+            entry.failures = 0
+        else:  # while the clocks differ, every new leaf is due
+            self._back_off(entry)
         entry.fetched_at = asyncio.get_running_loop().time()
         entry.changed.fire()
 
@@ -292,7 +291,7 @@ class LeafManager:
             if entry.cert is None:
                 await entry.changed.wait(IDLE_S)
                 continue
-            wait_s = min(entry.due_at - self._wall(), IDLE_S)
+            wait_s = min(entry.due_in_s(self._wall()), IDLE_S)
             if wait_s > 0:
                 await self._roots_changed.wait(wait_s)
                 await self._look_at_roots(entry)
@@ -315,7 +314,7 @@ class LeafManager:
         if trusted.isdisjoint(entry.authorities):
             # One that is just made may be ahead of what we know of the roots
             age = asyncio.get_running_loop().time() - entry.fetched_at
-            entry.forced_at = now + max(0.0, RETRY_S_MIN - age)
+            entry.forced_at = entry.retry_at = now + max(0.0, RETRY_S_MIN - age)
         elif active is None or active.signing_key_id == entry.signer:
             if not entry.refusals:
                 entry.forced_at, entry.rotation_at = math.inf, 0.0
@@ -331,17 +330,19 @@ class LeafManager:
             entry.rotation_at = entry.rotation_at or now
             entry.refusals += 1
             window = entry.rotation_at + entry.refusals * SPREAD_S
-            entry.forced_at = max(window, now) + self._rng.uniform(0, SPREAD_S)
-            entry.renew_at = max(entry.renew_at, entry.forced_at)
+            entry.retry_at = max(window, now) + self._rng.uniform(0, SPREAD_S)
             return
         name = entry.request.service or entry.request.agent
         level = logging.DEBUG if entry.failures else logging.WARNING
         log.log(level, "leaf certificate of %s cannot be renewed, will retry: %s", name, error)
+        self._back_off(entry)
+
+    def _back_off(self, entry: _Entry) -> None:
         backoff = Backoff(
             RETRY_S_MIN, RETRY_S_MAX, jitter=0.5, rng=self._rng, failures=entry.failures
         )
         entry.failures += 1
-        entry.forced_at = entry.renew_at = now + backoff.delay_s()
+        entry.retry_at = self._wall() + backoff.delay_s()
 
     async def _trusted(self, roots: IndexedCARoots) -> frozenset[str]:
         """The key ids of the trusted roots."""

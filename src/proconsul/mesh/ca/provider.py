@@ -84,7 +84,7 @@ class CaProvider(Struct, frozen=True):
 
     @property
     def _typed_id(self) -> str:
-        """The ID that Consul uses since 1.11. We use it only while the type of the key changes."""
+        """The ID that Consul uses since 1.11. We use it only during `rotation.replace_root`."""
         return self._state_id(self.config.private_key_type, str(self.config.private_key_bits))
 
     def _state_id(self, *key_type: str) -> str:
@@ -124,10 +124,8 @@ class CaProvider(Struct, frozen=True):
         return self.state is not None
 
     async def renewal_due_s(self) -> float:
-        """Returns the seconds until half of the signing certificate's life is over."""
-        facts = facts_of(self.signing_pem)
-        half = facts.not_before + (facts.not_after - facts.not_before) / 2
-        return (half - self.now()).total_seconds()
+        """Returns the seconds until half of the signing certificate's life is over; 0 if it is due."""
+        return facts_of(self.signing_pem).validity.due_in_s(self.now().timestamp(), share=0.5)
 
     async def active_row(self) -> ca.CARoot:
         """Returns the row of a primary's root, with this provider's key as the signer."""
@@ -282,7 +280,7 @@ class CaProvider(Struct, frozen=True):
 
 
 class RekeyedProvider(CaProvider, frozen=True):
-    """Creates a root with another type of key beside the active one, whose state has the usual ID."""
+    """Creates another root beside the active one, whose state has the usual ID."""
 
     @property
     @override

@@ -65,8 +65,7 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
         raise wrap_error("error configuring provider", error, CaError) from error
     if authority.is_primary:
         if _needs_new_key(authority.provider(old), new) and config.provider == PROVIDER:
-            await _change(authority, config, RekeyedProvider(*astuple(new)), old)
-            await new.adopt_old_state(authority.active_root())
+            await replace_root(authority, config, old)
         else:
             await _change(authority, config, new, old)
         return
@@ -77,6 +76,21 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
         await authority.set_config(config)
         log.info("Secondary CA provider config updated")
     authority.reconfigured.fire()
+
+
+async def replace_root(
+    authority: CertificateAuthority, config: ca.CAConfiguration, old: ca.CAConfiguration
+) -> None:
+    """Rotates the built-in provider's root, although `config` selects the same state as `old`.
+
+    The caller holds `changing`. Raises `ProconsulError`.
+    """
+    new = authority.provider(config)
+    await new.adopt_old_state(
+        authority.active_root()
+    )  # an earlier attempt may have been interrupted
+    await _change(authority, config, RekeyedProvider(*astuple(new)), old)
+    await new.adopt_old_state(authority.active_root())
 
 
 def _is_same(config: ca.CAConfiguration, old: ca.CAConfiguration) -> bool:

@@ -20,6 +20,7 @@ from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import CaError, CaProvider, UninitializedCaError, cross_signed
+from proconsul.mesh.ca.renewal import LOOK_S
 from proconsul.mesh.ca.vault_client import VaultError
 from proconsul.pki.certificates import facts_of
 from proconsul.rpc import methods
@@ -29,8 +30,6 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.connect.ca")
 
 RATE_LIMITS = RateLimits(rounds_per_s=1.0, rounds_burst=10)
-RENEWAL_LOOK_S = 3600.0
-RENEWAL_RETRY_S = 60.0
 
 
 class SecondaryCa:
@@ -80,36 +79,32 @@ class SecondaryCa:
         if not status.failures_in_a_row:
             status.last_error = ""
 
-    async def renew_forever(self) -> None:
-        """Renews the intermediate after half of its life, until cancelled."""
-        while True:
-            wait_s = RENEWAL_LOOK_S
-            try:
-                if self._seen is not None:
-                    await self.adopt(self._seen)  # new settings may want another intermediate
-                wait_s = await self.renew()
-            except (ProconsulError, TimeoutError) as error:
-                log.error("error renewing intermediate certs: error=%s", error)
-                wait_s = RENEWAL_RETRY_S
-            await self._authority.reconfigured.wait(wait_s)
-
     async def renew(self) -> float:
         """Renews the intermediate if necessary. Returns the seconds until the next check."""
         authority = self._authority
+        if self._seen is not None:
+            await self.adopt(self._seen)  # new settings may want another intermediate
         if authority.config is None:
-            return RENEWAL_LOOK_S
+            return LOOK_S
         async with authority.changing:
             provider = authority.provider()
             if not provider.signing_pem or authority.previous_signer():
-                return RENEWAL_LOOK_S
-            left_s = await provider.renewal_due_s()
-            if left_s > 0 and await provider.has_key():
-                return min(left_s, RENEWAL_LOOK_S)
+                return LOOK_S
+            left_s, has_key = await provider.renewal_due_s(), await provider.has_key()
+            if left_s > 0 and has_key:
+                return min(left_s, LOOK_S)
             root = authority.active_root()
             signed = await provider.new_intermediate(root.root_cert, self._sign)
+            new, held = facts_of(signed.intermediate_cert), facts_of(provider.signing_pem)
+            if has_key and not new.validity.may_replace(held.validity, provider.now().timestamp()):
+                if signed.in_vault:
+                    provider.vault_keys.retired.append(signed.private_key)
+                raise CaError(
+                    f"the intermediate from {self._primary} is not valid here: compare the clocks"
+                )
             await self._keep(provider, root, signed, None)
         log.info("received new intermediate certificate from primary datacenter")
-        return 1.0
+        return 0.0
 
     # -- adopting --------------------------------------------------------------------------
 

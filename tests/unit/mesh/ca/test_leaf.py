@@ -28,6 +28,7 @@ from proconsul.pki.mesh_keys import generate
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
+from proconsul.runtime import wall_clock
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
@@ -256,7 +257,7 @@ async def test_without_permissions_there_is_none() -> None:
 async def test_a_waiting_proxy_gets_a_new_leaf_when_the_clock_jumps_out_of_its_life(
     monkeypatch: pytest.MonkeyPatch, jump_s: int
 ) -> None:
-    monkeypatch.setattr(module, "CLOCK_CHECK_S", 0.2)
+    monkeypatch.setattr(wall_clock, "CLOCK_CHECK_S", 0.2)
     async with _running_agent() as agent:
         agent.primary.now_ns += 86_400 * 10**9  # so that the root is valid after both jumps
         first = (await agent.leaves.get(WEB)).cert

@@ -16,6 +16,7 @@ from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.provider import CaError
+from proconsul.mesh.ca.renewal import renew_forever
 from proconsul.pki.certificates import facts_of
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
@@ -127,7 +128,8 @@ async def test_a_secondary_follows_by_itself() -> None:
 
     secondary.remote = SimpleNamespace(roots=roots, ca=primary.ca, refusal=None)  # type: ignore[assignment]
     old = await primary.roots(DCSpecificRequest())
-    tasks = [asyncio.create_task(loop()) for loop in (following.follow, following.renew_forever)]
+    loops = following.follow(), renew_forever(following._authority, following.renew)
+    tasks = [asyncio.create_task(loop) for loop in loops]
     await until(lambda: bool(secondary.root_ids) and bool(secondary.ca.provider().state))
     assert calls[-1] or len(calls) == 3
     await primary.rotate()

@@ -9,6 +9,7 @@ from msgspec import Raw, field
 from proconsul.domain.base import ZERO_TIME, GoStruct, Int64, Uint64, bytes_of
 from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.util.validity import Validity
 from proconsul.wire.gotime import decode_time
 
 CA_SET_ROOTS = "set-roots"
@@ -131,6 +132,11 @@ class IssuedCert(GoStruct, frozen=True, gc=False):
     raw_valid_before: Raw = ZERO_TIME
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+
+    @property
+    def validity(self) -> Validity:
+        times = self.raw_valid_after, self.raw_valid_before
+        return Validity(*(decode_time(bytes_of(raw)) / 1e9 for raw in times))
 
 
 class SignedResponse(GoStruct, frozen=True, gc=False):

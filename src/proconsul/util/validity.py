@@ -1,0 +1,36 @@
+"""The rule by which every certificate is replaced: when a share of its life is over, or if it is not valid.
+
+A certificate that was signed by a wrong clock is expired or not yet valid once the clock is corrected, so the
+same rule repairs it. Times are Unix seconds.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+
+class Validity(NamedTuple):
+    """The period of a certificate (RFC 5280, section 4.1.2.5)."""
+
+    begins_s: float
+    ends_s: float
+
+    def fault(self, now_s: float) -> str:
+        """Returns "is not yet valid" or "has expired", or "" for a valid certificate."""
+        if now_s < self.begins_s:
+            return "is not yet valid"
+        return "has expired" if now_s >= self.ends_s else ""
+
+    def due_in_s(self, now_s: float, share: float) -> float:
+        """Returns the seconds until the certificate has to be replaced, which is 0 if it is due."""
+        if self.fault(now_s):
+            return 0.0
+        return max(0.0, self.begins_s + share * (self.ends_s - self.begins_s) - now_s)
+
+    def may_replace(self, held: Validity, now_s: float) -> bool:
+        """Returns False if `held` can be used sooner, because the signer's clock differs from ours."""
+        return self._usable_from(now_s) <= held._usable_from(now_s)
+
+    def _usable_from(self, now_s: float) -> float:
+        return math.inf if now_s >= self.ends_s else max(now_s, self.begins_s)
