@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
+from tests.support.simulation.thief import Thief
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +61,15 @@ def test_a_full_disk_refuses_writes_until_it_has_space(federation: Federation) -
     assert not s1.http("PUT", "/v1/kv/a")
     s1.is_disk_full = False
     federation.until(lambda: s1.http("PUT", "/v1/kv/a"))
+
+
+def test_the_attacks_of_a_thief_succeed_until_somebody_revokes_the_keys(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    federation.until(lambda: Thief(t1).signers)
+    thief = Thief(t1)
+    assert thief.valid_tokens(s1) == list(thief.tokens) != []
+    assert list(thief.attack(s1)) == ["makes an RPC as t1.dc2", "gets a CA certificate as t1.dc2"]
+    assert "renews the certificate of t1.dc2" in thief.attack(t1)
