@@ -1,0 +1,45 @@
+"""The laws that let copies of the membership record meet in any order."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from proconsul.domain.federation import membership as m
+from proconsul.domain.federation.roles import Promotion, Roles
+
+names, ids, numbers = st.sampled_from(["dc1", "dc2"]), st.sampled_from("ab"), st.integers(0, 2)
+rows = st.one_of(
+    st.builds(Roles().promoted, st.builds(Promotion, numbers, numbers, names, names)),
+    st.builds(Roles, removals=st.dictionaries(names, numbers)),
+    st.builds(m.Datacenter, names, numbers, numbers, st.binary(max_size=1), st.booleans()),
+    st.builds(m.ListedMachine, names, ids, ids, ids, st.just(("server",)), numbers, ids, numbers),
+    st.builds(m.Revocation, st.sampled_from(m.Revoked), ids, numbers),
+)
+copies = st.lists(rows, max_size=20).map(lambda found: m.Membership.of(*found))
+
+
+@given(copies, copies, copies)
+def test_merging_is_commutative_associative_and_idempotent(
+    a: m.Membership, b: m.Membership, c: m.Membership
+) -> None:
+    assert a.merged(b).encode() == b.merged(a).encode()
+    assert a.merged(b).merged(c) == a.merged(b.merged(c))
+    assert a.merged(a) == a
+
+
+@given(copies, copies)
+def test_merging_never_undoes_a_removal_a_revocation_or_an_epoch(
+    a: m.Membership, b: m.Membership
+) -> None:
+    merged = a.merged(b)
+    assert merged.roles.latest >= a.roles.latest
+    assert merged.revocations.keys() >= a.revocations.keys()
+    for row in a.machines.values():
+        if row.incarnation <= a.roles.incarnation(row.datacenter) and not a.belongs(row):
+            assert not merged.belongs(row)
+
+
+@given(copies)
+def test_the_rows_in_raft_give_the_same_record_back(record: m.Membership) -> None:
+    assert m.Membership.decode(record.encode() | {"proconsul/other:": "?"}) == record
