@@ -35,6 +35,7 @@ from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.source import Primary
 from proconsul.server.sessions.endpoints import sessions
+from proconsul.server.stall import StallMonitor
 from proconsul.server.writers import Writers
 from proconsul.settings.limits import BlockingLimits
 from proconsul.state.errors import StateError
@@ -93,6 +94,7 @@ class ServerInMemory:
 
     def __init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
+        self.stall = StallMonitor(RaftInMemory())
         self.metrics, self.rng = Metrics(), random.Random(0)
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.write_slot = MethodType(ServerContext.write_slot, self)

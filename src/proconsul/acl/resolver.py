@@ -188,7 +188,7 @@ class TokenResolver:
         self._forget_all()
 
     def use(self, source: TokenSource, acl_datacenter: str) -> None:
-        """Changes where rows are looked up, after a promotion. `source` must read the same state."""
+        """Changes where rows are looked up, as after a promotion. `source` must read the same state."""
         self._source, self._remote.acl_datacenter = source, acl_datacenter
         self._rows = TokenRows(source, self._remote, self._env)
         self._forget_all()

@@ -165,7 +165,12 @@ class Server:
             self.context, self.raft, self.readiness, network, self.acl, self._scope
         )
         self._guard = QuorumGuard(self.context, self.raft, network.gossip.servers_for)
-        self.views = RaftViews(self.raft, network.gossip.servers_for, self._guard.declines_vote)
+        self.views = RaftViews(
+            self.raft,
+            network.gossip.servers_for,
+            self._guard.declines_vote,
+            lambda: self.readiness.stall.duration_s,
+        )
         self.gateway_publisher = FederationStateAntiEntropy(self.context)
         self.status_reporter = StatusReporter(
             self.context,
@@ -316,6 +321,7 @@ class Server:
             _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("guards", partial(snapshot_at_first_use, self.store, self.raft))
+        _ = self._scope.supervise("stall", partial(self.readiness.stall.run, self._stall_changed))
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
             "removal", partial(keep_out, self.context, self.network, self.port, self.federation)
@@ -385,11 +391,21 @@ class Server:
             self.network.gossip.look_for_missing()
 
     def _primary_changed(self) -> None:
-        primary = self._forwarder.primary_datacenter = self.config.identity.primary_datacenter
-        self.acl.use(store_source(self.context), primary)
+        self._forwarder.primary_datacenter = self.config.identity.primary_datacenter
+        self._choose_acl_source()
         if self.federation is not None:
             self.federation.primary_changed()
         self.leadership.restart()
+
+    def _stall_changed(self) -> None:
+        self._choose_acl_source()
+        if self.readiness.stall.is_behind:
+            self.store.release_watchers()
+
+    def _choose_acl_source(self) -> None:
+        identity, is_behind = self.config.identity, self.readiness.stall.is_behind
+        asked = identity.datacenter if is_behind else identity.primary_datacenter
+        self.acl.use(store_source(self.context), asked)
 
     def _became_whole(self) -> None:
         self._forwarder.leader_changed()

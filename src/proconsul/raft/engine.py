@@ -30,6 +30,7 @@ from proconsul.raft.core.types import (
     Verified,
 )
 from proconsul.raft.errors import Halted, WriteHeldUp
+from proconsul.raft.freshness import Freshness
 from proconsul.raft.store import DiskFull, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop, settle
@@ -98,6 +99,7 @@ class Engine:
         self._failure: Exception | None = None
         self.full: DiskFull | None = None
         """The reason why nothing can be written at present."""
+        self.freshness = Freshness(0.0)
         self.is_transferring = False
         """True while another server is asked to lead for that reason."""
         self._transfer_at = 0.0
@@ -109,6 +111,7 @@ class Engine:
         """Starts the machine."""
         self.core = core
         self.now = asyncio.get_running_loop().time  # looking up the loop costs a system call
+        self.freshness = Freshness(self.now())
         core.start(self.now())
         self.pump()
 
@@ -286,6 +289,7 @@ class Engine:
                 was = self._leading
                 self._leading = role is Role.LEADER
                 if was and role is not Role.LEADER:
+                    self.freshness = Freshness(self.now())
                     self.applier.lost_leadership()
                 if was is not self._leading:
                     self._notify_leadership()
@@ -430,9 +434,19 @@ class Engine:
         future = asyncio.get_running_loop().create_future()
         if self.stopped or self.core is None:
             future.set_result((None, "raft is shut down"))
-        elif self._refuses(request):
+            return future
+        if isinstance(request, AppendEntriesRequest) and request.term >= self.core.state.term:
+            self._note_leader(request)
+        if self._refuses(request):
             future.set_result((None, str(self.full)))
         else:
             self.core.request(future, request, self.now(), electable=electable)
             self.pump()
         return future
+
+    def _note_leader(self, request: AppendEntriesRequest) -> None:
+        known, now = self.freshness, self.now()
+        if request.is_heartbeat:
+            self.freshness = known.after_heartbeat(now)
+        else:
+            self.freshness = known.after_append(request.leader_commit, self.applier.index, now)

@@ -50,6 +50,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+USUAL_LAG_S = 1.0
+"""A state that is younger than this counts as current, so that a busy follower is not taken for stale."""
 PROPOSALS_MAX = 65536
 """How many calls of `apply` and `barrier` may be in progress."""
 
@@ -220,6 +222,24 @@ class RaftNode:
             return 0.0
         heard = self._engine.running().state.last_contact
         return None if heard is None else max(0.0, self._loop.time() - heard)
+
+    @property
+    def state_age_s(self) -> float | None:
+        """Like `last_contact_s`, but a contact counts only if the state has followed it."""
+        if (contact_s := self.last_contact_s) is None or self.is_leader:
+            return contact_s
+        age_s = self._loop.time() - self._engine.freshness.as_of(self.applied_index)
+        return max(age_s, contact_s) if age_s > USUAL_LAG_S else contact_s
+
+    @property
+    def behind_s(self) -> float:
+        """For how long this server has heard a leader without applying what that has committed."""
+        return 0.0 if self.is_leader else self._engine.freshness.behind_s(self.applied_index)
+
+    @property
+    def is_disk_full(self) -> bool:
+        """True while a write to the log waits for space."""
+        return self._engine.full is not None
 
     def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
         """Changes when Raft's log is compacted, and how many entries remain."""

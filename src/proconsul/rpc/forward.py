@@ -81,7 +81,7 @@ class Forwarding(Peers, Protocol):
         ...
 
     def heard_from_leader(self) -> bool:
-        """Returns True if this server has ever caught up with a leader, so that stale reads are useful."""
+        """Returns True if this server has caught up with a leader, and has not stalled since."""
         ...
 
     def leader(self) -> Destination | None:

@@ -37,6 +37,7 @@ from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
 from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.source import Primary
+from proconsul.server.stall import STALL_S
 from proconsul.server.writers import Writers
 from proconsul.state import records
 from proconsul.state.errors import StateError
@@ -122,7 +123,7 @@ class ServerContext:
         self.spawn = scope.spawn
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
         self._raft, self._readiness, self._scope = raft, readiness, scope
-        self.replicas = replicas
+        self.replicas, self.stall = replicas, readiness.stall
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
@@ -164,9 +165,11 @@ class ServerContext:
         return time.time_ns()
 
     def contact(self) -> tuple[bool, int]:
-        """Returns whether a leader is known, and the nanoseconds since its last message (0 on the leader)."""
-        age = self._raft.last_contact_s
-        return self._raft.leader is not None, int((age or 0.0) * 1e9)
+        """Returns whether the state follows a leader, and its age in nanoseconds (0 on the leader)."""
+        age_s = self._raft.state_age_s or 0.0
+        # With a full disk, a follower calls no election, and so it never forgets its leader.
+        is_lost = self.stall.reason and age_s > STALL_S
+        return self._raft.leader is not None and not is_lost, int(age_s * 1e9)
 
     async def consistent_read(self) -> None:
         """Returns once it is proved that this server leads and has applied all earlier writes.

@@ -12,6 +12,7 @@ from proconsul.domain.errors import NotReadyForConsistentReadsError
 from proconsul.raft.core.types import NotLeader
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.wakeup import Signal
+from proconsul.server.stall import StallMonitor
 
 VERIFY_S = 10.0
 
@@ -22,6 +23,7 @@ class Readiness:
     def __init__(self, raft: RaftNode, on_whole: Callable[[], None]) -> None:
         """`on_whole()` is called when `is_whole` becomes true."""
         self._raft, self._on_whole = raft, on_whole
+        self.stall = StallMonitor(raft)
         self.is_whole = False
         """True if this server leads and has applied all earlier writes."""
         self.is_established = False
@@ -52,7 +54,9 @@ class Readiness:
         self.established.fire()
 
     def has_caught_up(self) -> bool:
-        """Returns True if this state has once been as new as a leader's. Stale reads need that."""
+        """Returns True if this state has reached a leader's and follows it. Stale reads need that."""
+        if self.stall.is_behind:
+            return False
         if self._to_catch_up is None:
             return not self._raft.is_rebuilding
         if not self._heard_from_leader or self._raft.is_leader:

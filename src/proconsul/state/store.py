@@ -122,6 +122,10 @@ class Store:
         finally:
             tx.rollback()
 
+    def release_watchers(self) -> None:
+        """Ends all blocking queries and subscriptions as a restore does, so that their callers ask anew."""
+        self._watches.fire_all()
+
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables

@@ -2,6 +2,7 @@
 
 In the primary datacenter these are all. In a secondary, policies and roles are replicated always, and
 tokens only if the configuration says so. Until the first rows have arrived, the primary is asked.
+A stalled server may have missed a deletion, so it asks its leader or the primary.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.server.context import ServerContext
+from proconsul.server.stall import StallMonitor
 from proconsul.settings.acl import AclSettings
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
@@ -28,9 +30,16 @@ class StoreSource:
     """The `TokenSource` of a server: its replicated state."""
 
     def __init__(
-        self, store: Store, settings: AclSettings, unix_ns: Callable[[], int], *, is_primary: bool
+        self,
+        store: Store,
+        settings: AclSettings,
+        unix_ns: Callable[[], int],
+        *,
+        is_primary: bool,
+        stall: StallMonitor | None = None,
     ) -> None:
         self._store, self._is_primary, self._unix_ns = store, is_primary, unix_ns
+        self._stall = stall
         self._has_tokens = is_primary or settings.enable_token_replication
 
     def token(self, secret: str) -> tuple[bool, ACLToken | None]:
@@ -39,9 +48,12 @@ class StoreSource:
             return True, ACLToken(
                 accessor_id=SERVER_TOKEN, secret_id=secret, type=TYPE_MANAGEMENT, local=True
             )
-        if not self._has_tokens:
+        if not self._has_tokens or (self._stall and self._stall.is_behind):
             return False, None
         token = self._store.acl.token_by_secret(secret).value
+        is_copy = not (self._is_primary or (token and token.local))
+        if is_copy and self._stall and self._stall.stops_writes:
+            return False, None
         if token is not None and not token.is_expired(self._unix_ns()):
             return True, token
         return self._is_filled(TOKENS), None
@@ -53,6 +65,8 @@ class StoreSource:
         return self._linked(ROLES, role_id)
 
     def _linked(self, table: Table[Named], row_id: str) -> tuple[bool, Named | None]:
+        if self._stall and self._stall.is_behind:
+            return False, None
         row = self._store.acl.stored(table, row_id)
         return row is not None or self._is_filled(table), row
 
@@ -72,7 +86,13 @@ class StoreSource:
 def store_source(context: ServerContext) -> StoreSource:
     """Returns the source for the current role of this datacenter."""
     is_primary = context.config.identity.is_primary
-    return StoreSource(context.store, context.config.acl, context.unix_ns, is_primary=is_primary)
+    return StoreSource(
+        context.store,
+        context.config.acl,
+        context.unix_ns,
+        is_primary=is_primary,
+        stall=context.stall,
+    )
 
 
 def resolver(context: ServerContext) -> TokenResolver:

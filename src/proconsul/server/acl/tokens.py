@@ -44,6 +44,16 @@ class Tokens:
 
     # -- reads -----------------------------------------------------------------------------
 
+    def to_read(self, request: r.ACLTokenGetRequest) -> r.ACLTokenGetRequest:
+        """`prepare`: a secondary that cannot store deletions has global tokens resolved by the primary."""
+        system, request = self._system, self._system.to_tokens(request)
+        if system.is_primary or not self._context.stall.stops_writes:
+            return request
+        is_ours = request.datacenter in ("", self._context.datacenter)
+        row = self._rows.token_by_secret(request.token_id).value
+        is_copy = request.token_id_type == t.ID_SECRET and not (row and row.local)
+        return system.moved(request) if is_ours and is_copy else request
+
     async def read(self, request: r.ACLTokenGetRequest, call: Call) -> r.ACLTokenResponse:
         by_accessor = request.token_id_type == t.ID_ACCESSOR
         if by_accessor:
@@ -324,7 +334,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
             methods.ACL_TOKEN_READ,
             Cost.POINT,
             tokens.read,
-            to_tokens,
+            tokens.to_read,
             resolves=lambda request: request.token_id_type == t.ID_ACCESSOR,
         ),
         Endpoint(methods.ACL_TOKEN_LIST, Cost.ROWS, tokens.list, tokens.to_listed),

@@ -25,10 +25,11 @@ class RaftViews:
         raft: RaftNode,
         servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
         declines_vote: Callable[[], bool] = lambda: False,
+        stalled_s: Callable[[], float] = float,
     ) -> None:
         """`servers_for(peers)` returns the servers in the LAN pool with the ID or address of a peer."""
         self._raft, self._servers_for = raft, servers_for
-        self._declines_vote = declines_vote
+        self._declines_vote, self._stalled_s = declines_vote, stalled_s
 
     def addresses(self) -> list[str]:
         """Returns the `ip:port` of all servers in Raft's configuration."""
@@ -69,7 +70,8 @@ class RaftViews:
         """Returns how long this server's log is, and when it last heard from the leader."""
         raft = self._raft
         return RaftStats(
-            last_contact=contact_text(raft.last_contact_s),
+            # Consul's autopilot, too, then finds a stalled server unhealthy, even if it leads.
+            last_contact=contact_text(self._stalled_s() or raft.last_contact_s),
             last_index=raft.last_index,
             # Autopilot promotes only the servers that are in the leader's term.
             last_term=0 if raft.abstains or self._declines_vote() else raft.last_term,

@@ -32,6 +32,7 @@ from proconsul.server.acl.replication import batches
 from proconsul.server.context import ServerContext
 from proconsul.state.intentions import Stored
 from proconsul.state.store import Store
+from proconsul.state.table import POLICIES
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.federation")
@@ -64,12 +65,18 @@ async def reconcile(context: ServerContext, token: str) -> None:
     if not roles.is_lossless_since(known):
         await context.shared_writes.drain()
         comparisons = await _read_both(context, token)
-        was_primary = context.datacenter in roles.primaries
+        was_primary = context.datacenter in roles.primaries and _has_history(context.store)
         if was_primary or any(comparison.ours for comparison in comparisons):
             for comparison in comparisons:
                 steps = _conflicts(comparison, roles.latest, context.datacenter)
                 await _save(context, await run_steps(steps, internal=True))
     await context.update_record(RECONCILED, lambda _: roles.latest)
+
+
+def _has_history(store: Store) -> bool:
+    """Returns False for new servers under an old name. They lack every row, but have deleted none."""
+    last_write = max(store.config_entries.all().index, store.intentions.stored().index)
+    return last_write > 1 or store.acl.was_written(POLICIES)
 
 
 async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
