@@ -185,19 +185,19 @@ class TokenResolver:
     def forget(self, noun: str, row_id: str) -> None:
         """Forget everything that follows from a `token` (given by its secret), `policy` or `role`."""
         self._remote.forget(noun, row_id)
-        self._forget_all()
+        self.forget_all()
 
     def use(self, source: TokenSource, acl_datacenter: str) -> None:
         """Changes where rows are looked up, as after a promotion. `source` must read the same state."""
         self._source, self._remote.acl_datacenter = source, acl_datacenter
         self._rows = TokenRows(source, self._remote, self._env)
-        self._forget_all()
+        self.forget_all()
 
     async def watch_remote_rows(self) -> None:
         """Expires the rows that were cached from other servers whenever they change, until cancelled."""
         while True:
             await self._remote.expire_at_change()
-            self._forget_all()
+            self.forget_all()
 
     # -- rules -----------------------------------------------------------------------------
 
@@ -215,9 +215,10 @@ class TokenResolver:
 
     def _changed(self) -> None:
         self._following = False
-        self._forget_all()
+        self.forget_all()
 
-    def _forget_all(self) -> None:
+    def forget_all(self) -> None:
+        """Resolves every token again at its next use, including those of blocking queries."""
         self._changes += 1
         self.watches.acls_changed.set()
         self._known.clear()

@@ -96,6 +96,10 @@ class AgentTokens:
         """For the definitions in configuration files."""
         return self._held[AgentTokenKind.REGISTRATION].token
 
+    def of(self, kind: AgentTokenKind) -> str:
+        """Returns the token of exactly this kind, or "" if there is none."""
+        return self._held[kind].token
+
     def is_agent_master(self, token: str) -> bool:
         """Whether it is the agent's master token. Always False for an empty token."""
         master = self._held[AgentTokenKind.AGENT_MASTER].token

@@ -253,6 +253,10 @@ class _Process:
             _ = scope.supervise(f"metrics/{setting}", push.run)
         if self._automatic is not None:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
+        if config.agent_ca.enabled and config.acl.enabled:
+            from proconsul.app.agent_ca import create_token_keeper
+
+            _ = scope.supervise("token-keeper", create_token_keeper(config, agent).run)
         _ = scope.spawn("systemd", self._notify_systemd())
         if config.addresses.grpc or config.addresses.grpc_tls:
             serve = partial(serve_xds, agent, config, self._secure, self._ended, self._audit)

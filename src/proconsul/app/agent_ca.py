@@ -9,7 +9,10 @@ from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
+from proconsul.enrolment.machines.keeper import TokenKeeper, TokenUser
 from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
@@ -40,3 +43,20 @@ def create_renewer(
         reload,
         issue,
     )
+
+
+def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
+    """Returns the loop with which the machine regains its tokens."""
+
+    def in_use() -> dict[str, str]:
+        own = {kind: agent.tokens.of(AgentTokenKind(kind)) for kind in (AGENT, DNS, REPLICATION)}
+        return {**own, GATEWAY: agent.local.service_token(GATEWAY_SERVICE)}
+
+    def resume() -> None:
+        agent.anti_entropy.trigger_full()
+        if config.server:
+            cast("ServerCore", agent.core).server.context.primary_appeared.fire()
+
+    assert agent.core.tls is not None
+    user = TokenUser(in_use, agent.set_token, resume)
+    return TokenKeeper(agent.core.tls, agent.core.call, Path(config.data_dir), user)

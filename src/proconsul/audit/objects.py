@@ -16,7 +16,7 @@ from proconsul.domain.acl import types as rows
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
-from proconsul.domain.enrolment import agent_ca, invitations
+from proconsul.domain.enrolment import agent_ca, invitations, token_claims
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
@@ -102,6 +102,9 @@ FIELDS: dict[type, str] = {
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address",
     invitations.RevokeRequest: "",
     Enrolment: "target=datacenter",
+    token_claims.TokenClaim: "",
+    token_claims.ClaimResult: "machine refused",
+    token_claims.LostTokens: "",
     agent_ca.SignedRequest: "",
     agent_ca.RevokeRequest: "node",
     agent_ca.RotateRequest: "skip",

@@ -7,8 +7,6 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
@@ -17,7 +15,7 @@ from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import invitations, provisioning, tokens
-from proconsul.enrolment.agent_ca import listing
+from proconsul.enrolment.machines.claims import TokenClaims
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
@@ -34,9 +32,11 @@ log = logging.getLogger("proconsul.enrolment")
 
 
 class _Endpoints:
-    def __init__(self, context: ServerContext, sites: Sites, tls: TlsContexts | None) -> None:
+    def __init__(
+        self, context: ServerContext, sites: Sites, tls: TlsContexts | None, lock: asyncio.Lock
+    ) -> None:
         self._context, self._sites, self._tls = context, sites, tls
-        self._lock = asyncio.Lock()
+        self._lock = lock
         """Serialises enrolments, since machines with different invitations may compete for a name."""
         self._refusals = Throttle()
         self._auto_config = None
@@ -130,10 +130,9 @@ class _Endpoints:
         context, applicant, datacenter = self._context, request.applicant, site.datacenter
         invitation = invitations.authorize(context, request)
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)
-        invitations.check_not_revoked(invitation, applicant.node, site)
-        invitations.other_uses(invitation, applicant, key_hash)
+        invitations.check_uses(context, invitation, applicant.node, key_hash)
         roster = provisioning.Roster(
-            await tokens.machine_tokens(context, datacenter),
+            context.membership.current.members(datacenter),
             [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
         )
         machine = provisioning.plan(
@@ -146,23 +145,9 @@ class _Endpoints:
             now_ns=context.unix_ns(),
         )
         await invitations.count_use(context, request, machine)
-        result = await provisioning.provision(context, machine, site, roster, certificate)
-        row = listing.new_listing(
-            context,
-            datacenter,
-            machine.node,
-            key_hash,
-            machine.roles,
-            enrolment_id=machine.accessor_id,
-            invitation=invitation.id,
+        result = await provisioning.provision(
+            context, machine, site, roster, certificate, invitation.id
         )
-        result = replace(
-            result, membership=listing.first_copy(await context.membership.commit(row), row)
-        )
-        if datacenter in context.membership.roles.removed:
-            # The removal may have listed the tokens before these were committed.
-            await invitations.revoke_datacenter(context, datacenter)
-            raise EnrolmentRefusedError(f"{datacenter} was removed from the federation")
         log.info(
             "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
             machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,
@@ -183,7 +168,13 @@ def enrolment(
     context: ServerContext, lan: GossipPool, router: Router, tls: TlsContexts | None
 ) -> Subsystem:
     """Returns the subsystem."""
-    handlers = _Endpoints(context, Sites(context, lan, router), tls)
+    lock = asyncio.Lock()
+    handlers = _Endpoints(context, Sites(context, lan, router), tls, lock)
+    claims = TokenClaims(context, lock)
+    routines = {
+        "invitation-reaping": partial(invitations.reap_forever, context),
+        "machine-tokens": partial(tokens.reconcile_forever, context),
+    }
     return Subsystem(
         [
             Endpoint(
@@ -207,7 +198,16 @@ def enrolment(
             Endpoint(methods.INVITATION_LIST, Cost.ROWS, handlers.list_all),
             Endpoint(methods.INVITATION_REDEEM, Cost.WRITE, handlers.redeem, needs_token=False),
             Endpoint(methods.INVITATION_REVOKE, Cost.WRITE, handlers.revoke),
+            Endpoint(
+                methods.MACHINES_MISSING_TOKENS,
+                Cost.POINT,
+                claims.missing,
+                claims.to_tokens,
+                needs_token=False,
+            ),
+            Endpoint(methods.MACHINES_CLAIM_TOKENS, Cost.SIGNING, claims.claim, needs_token=False),
+            Endpoint(methods.MACHINES_RETURN_TOKENS, Cost.WRITE, claims.restore),
         ],
         prepare=partial(tokens.create_initial_tokens, context),
-        leader_routines={"invitation-reaping": partial(invitations.reap_forever, context)},
+        leader_routines=routines if context.config.agent_ca.enabled else {},
     )

@@ -12,19 +12,16 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import (
     GATEWAY,
-    REPLICATION,
     ROLES,
     SERVER,
-    Applicant,
     Machine,
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.roles import ROLES as DATACENTER_ROLES
+from proconsul.domain.federation.membership import Revocation, Revoked
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
-from proconsul.enrolment.tokens import delete_tokens, machine_tokens
 from proconsul.pki.pins import pin_of
 from proconsul.server.context import ServerContext
 from proconsul.wire.gotime import format_time
@@ -67,6 +64,7 @@ async def create(
         gateways=primary_gateways(context),
         servers=site.rpc_addresses,
     )
+    admitting = context.membership.refresh().roles.with_removal(site.datacenter, removed=False)
     invitation = inv.Invitation(
         secret_hash=inv.hash_secret(line.secret),
         datacenter=site.datacenter,
@@ -75,12 +73,12 @@ async def create(
         servers=servers,
         expires_ns=context.unix_ns() + (request.ttl_ns or inv.HOUR_NS),
         pins=pins,
-        epoch=context.membership.roles.latest.epoch,
+        epoch=admitting.latest.epoch,
+        incarnation=admitting.incarnation(site.datacenter),
     )
-    warnings = await _warnings(context, site) if SERVER in roles else ()
-    if site.datacenter in context.membership.roles.removed:
-        await _readmit(context, site.datacenter)
+    warnings = _warnings(context, site) if SERVER in roles else ()
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
+    await context.membership.commit(admitting)
     log.info(
         "created an invitation: id=%s datacenter=%s roles=%s uses=%d",
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
@@ -88,7 +86,7 @@ async def create(
     return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
 
 
-async def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
+def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
     """Returns what an operator has to know before the invited servers join."""
     name = site.datacenter
     if name in context.membership.roles.removed:
@@ -96,23 +94,13 @@ async def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
             f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
             " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
         )
-    kinds = {row.kind for row in await machine_tokens(context, name)}
-    if site.problem and (site.has_started or REPLICATION in kinds):
+    has_servers = any(row.is_server for row in context.membership.current.members(name))
+    if site.problem and (site.has_started or has_servers):
         return (
             f"{name} has servers but does not answer, and new servers will wait for them. If they are"
             f" all lost, run `proconsul federation remove {name}` and create a new invitation.",
         )
     return ()
-
-
-async def _readmit(context: ServerContext, datacenter: str) -> None:
-    """Makes the name of a removed datacenter usable for a new one."""
-    await revoke_datacenter(context, datacenter)  # the removal may have been interrupted
-    await context.update_record(
-        DATACENTER_ROLES,
-        lambda _: context.membership.refresh().roles.with_removal(datacenter, removed=False),
-    )
-    context.membership.refresh()
 
 
 def _check_usable(
@@ -131,8 +119,10 @@ def _check_usable(
         )
     if request.servers and (site.has_started or SERVER not in roles):
         raise DomainError("-servers applies only to the servers of a new datacenter: leave it out")
-    exists = site.has_started or any(
-        not row.is_revoked or row.uses for row in invitations_to(context, name)
+    exists = (
+        site.has_started
+        or context.membership.current.members(name)
+        or any(_validity(context, row)[0] != inv.REVOKED for row in invitations_to(context, name))
     )
     if SERVER not in roles and (not exists or name in context.membership.roles.removed):
         raise DomainError(
@@ -143,16 +133,30 @@ def _check_usable(
 def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.InvitationSummary:
     """Returns what operators may see of an invitation."""
     status, _ = _validity(context, invitation)
-    is_used = status == inv.OPEN and len(invitation.uses) >= invitation.uses_max
+    users = _users(context, invitation)
+    is_used = status == inv.OPEN and len(users) >= invitation.uses_max
     return inv.InvitationSummary(
         id=invitation.id,
         datacenter=invitation.datacenter,
         roles=invitation.roles,
         uses=invitation.uses_max,
         servers=invitation.servers,
-        nodes=tuple(machine.node for machine in invitation.uses),
+        nodes=tuple(node for node, _ in users),
         expires=_expiry(invitation),
         status=inv.USED if is_used else status,
+    )
+
+
+def _users(context: ServerContext, invitation: inv.Invitation) -> list[tuple[str, str]]:
+    """Returns the names and keys of the machines that have used it, including revoked ones."""
+    planned = {row.accessor_id for row in invitation.uses}
+    listed = {
+        row.enrolment_id: (row.node, row.key_id)
+        for row in context.membership.refresh().machines.values()
+        if row.invitation == invitation.id and row.enrolment_id not in planned
+    }
+    return list(
+        dict.fromkeys([*((row.node, row.key_hash) for row in invitation.uses), *listed.values()])
     )
 
 
@@ -162,7 +166,10 @@ def _expiry(invitation: inv.Invitation) -> str:
 
 def _validity(context: ServerContext, invitation: inv.Invitation) -> tuple[str, str]:
     """Returns the status regardless of the uses, and the reason unless it is open."""
-    if invitation.is_revoked:
+    record, datacenter = context.membership.refresh(), invitation.datacenter
+    if not record.roles.admits(datacenter, invitation.incarnation):
+        return inv.REVOKED, f"was revoked, because {datacenter} was removed from the federation"
+    if invitation.is_revoked or record.revocation(Revoked.INVITATION, invitation.id):
         return inv.REVOKED, "was revoked"
     if context.unix_ns() >= invitation.expires_ns:
         return inv.EXPIRED, f"expired at {_expiry(invitation)}"
@@ -182,11 +189,6 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
             f"the primary, {context.datacenter}, does not know this invitation. It has expired, or"
             f" was created before the primary changed: {_REMEDY}"
         )
-    if invitation.datacenter in context.membership.refresh().roles.removed:
-        raise EnrolmentRefusedError(
-            f"the invitation {invitation.id} was revoked, because {invitation.datacenter} was removed"
-            f" from the federation: {_REMEDY}"
-        )
     if reason := _validity(context, invitation)[1]:
         raise EnrolmentRefusedError(f"the invitation {invitation.id} {reason}: {_REMEDY}")
     for role in request.applicant.roles:
@@ -198,35 +200,22 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
     return invitation
 
 
-def check_not_revoked(invitation: inv.Invitation, node: str, site: Site) -> None:
-    """Raises `EnrolmentRefusedError` if the node was revoked after it had used this invitation."""
-    if any(row.node == node and row.revoked_s < site.revoked_s for row in invitation.uses):
-        raise EnrolmentRefusedError(
-            f"{node} was revoked after it had used the invitation {invitation.id}: {_REMEDY}"
-        )
-
-
-def other_uses(
-    invitation: inv.Invitation, applicant: Applicant, key_hash: str
-) -> tuple[Machine, ...]:
-    """Returns the uses by other machines. Raises `EnrolmentRefusedError` if they leave none for this one."""
-    own = applicant.node, set(applicant.roles), key_hash
-    others = tuple(
-        row for row in invitation.uses if (row.node, set(row.roles), row.key_hash) != own
-    )
-    if len(others) >= invitation.uses_max:
+def check_uses(context: ServerContext, invitation: inv.Invitation, node: str, key_id: str) -> None:
+    """Raises `EnrolmentRefusedError` if other machines have left no use for this one."""
+    if len(set(_users(context, invitation)) - {(node, key_id)}) >= invitation.uses_max:
         raise EnrolmentRefusedError(f"the invitation {invitation.id} is used up: {_REMEDY}")
-    return others
 
 
 async def count_use(context: ServerContext, request: inv.RedeemRequest, machine: Machine) -> None:
-    """Records the machine atomically, once for each name, role and key. Raises `EnrolmentRefusedError`."""
+    """Records the machine atomically, once for each name and key. Raises `EnrolmentRefusedError`."""
 
     def add(_: inv.Invitation | None) -> inv.Invitation:
         invitation = authorize(context, request)
         if machine in invitation.uses:
             return invitation
-        others = other_uses(invitation, request.applicant, machine.key_hash)
+        check_uses(context, invitation, machine.node, machine.key_hash)
+        own = machine.node, machine.key_hash
+        others = (row for row in invitation.uses if (row.node, row.key_hash) != own)
         return replace(invitation, uses=(*others, machine))
 
     await context.update_record(INVITATIONS, add, authorize(context, request).id)
@@ -238,21 +227,26 @@ async def revoke(context: ServerContext, invitation_id: str) -> bool:
         INVITATIONS, lambda old: old and replace(old, is_revoked=True), invitation_id
     )
     if revoked is not None:
+        await record_revocations(context)
         log.info("revoked an invitation: id=%s", revoked.id)
     return revoked is not None
 
 
-async def revoke_datacenter(context: ServerContext, datacenter: str) -> None:
-    """Revokes the invitations to a datacenter, and the tokens of its enrolled machines. May be repeated."""
-    for invitation in invitations_to(context, datacenter):
-        if not invitation.is_revoked:
-            await revoke(context, invitation.id)
-    await delete_tokens(context, await machine_tokens(context, datacenter))
+async def record_revocations(context: ServerContext) -> None:
+    """Adds the revoked invitations to the membership record, also those that an older build has revoked."""
+    record, now_s = context.membership.refresh(), context.unix_ns() // 10**9
+    if rows := [
+        Revocation(Revoked.INVITATION, row.id, now_s)
+        for row in context.store.metadata.all(INVITATIONS).value
+        if row.is_revoked and not record.revocation(Revoked.INVITATION, row.id)
+    ]:
+        await context.membership.commit(*rows)
 
 
 async def reap_forever(context: ServerContext) -> None:
     """Deletes invitations that expired long ago, also in a former primary."""
     while True:
+        await record_revocations(context)
         for invitation in context.store.metadata.all(INVITATIONS).value:
             if context.unix_ns() > invitation.expires_ns + KEPT_NS:
                 await context.update_record(INVITATIONS, lambda _: None, invitation.id)

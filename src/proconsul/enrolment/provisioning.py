@@ -10,30 +10,28 @@ import uuid
 from collections.abc import Collection, Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from proconsul.domain.base import bytes_of
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.machines import (
-    AGENT,
     CLIENT,
     GATEWAY,
-    REPLICATION,
     SERVER,
     Applicant,
     Enrolment,
     Machine,
     Site,
-    token_kinds,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
 from proconsul.enrolment.sites import primary_gateways
-from proconsul.enrolment.tokens import MachineToken, create_tokens, delete_tokens
+from proconsul.enrolment.tokens import issue_tokens, reconcile
 from proconsul.pki.agent_ca import key_id_of
 from proconsul.pki.certificates import SigningRequestError, load_certificate
 from proconsul.server.context import ServerContext
 from proconsul.util.address import host_port
-from proconsul.wire.gotime import decode_time
 
 RESERVED_NS = 3600 * 10**9
 """How long a name stays reserved for an enrolled machine that gossip has not seen."""
@@ -43,17 +41,18 @@ JOIN_ADDRESSES_MAX = 9
 class Roster(Struct, frozen=True):
     """The enrolled machines of one datacenter."""
 
-    tokens: Sequence[MachineToken]
-    planned: Sequence[Machine]
-    """The recorded results of `plan`. Older machines are known only by their tokens."""
+    members: Sequence[ListedMachine]
+    """They hold their names."""
+    plans: Sequence[Machine]
+    """The recorded results of `plan`. Those of older machines are lost."""
 
-    def tokens_of(self, node: str) -> list[MachineToken]:
-        return [row for row in self.tokens if row.node == node]
+    def holders(self, node: str) -> list[ListedMachine]:
+        return [row for row in self.members if row.node == node]
 
-    def machines(self) -> dict[str, Machine]:
-        """Returns the planned machines that hold their names, by name."""
-        accessors = {row.token.accessor_id for row in self.tokens}
-        return {row.node: row for row in self.planned if row.accessor_id in accessors}
+    def planned(self) -> dict[str, Machine]:
+        """Returns the plans of the members, by name."""
+        enrolments = {row.enrolment_id for row in self.members}
+        return {row.node: row for row in self.plans if row.accessor_id in enrolments}
 
 
 def trusted_roots(context: ServerContext) -> tuple[str, ...]:
@@ -74,7 +73,14 @@ def sign(context: ServerContext, datacenter: str, applicant: Applicant) -> tuple
         chain = issue(context, name, applicant.csr).certificate
     except SigningRequestError as error:
         raise EnrolmentRefusedError(f"the certificate cannot be signed: {error}") from None
-    return chain, key_id_of(load_certificate(chain))
+    key_id, record = key_id_of(load_certificate(chain)), context.membership.refresh()
+    earlier = (row for row in record.machines.values() if row.key_id == key_id)
+    if record.revocation(Revoked.KEY, key_id) or not all(map(record.belongs, earlier)):
+        raise EnrolmentRefusedError(
+            f"the key of {applicant.node} was revoked: delete join-key.pem in its configuration"
+            " directory, and repeat this command"
+        )
+    return chain, key_id
 
 
 def plan(
@@ -93,31 +99,41 @@ def plan(
     servers. Raises `EnrolmentRefusedError`, or `DomainError` if a later attempt may succeed.
     """
     node, roles = applicant.node, tuple(sorted(applicant.roles))
-    holder = roster.machines().get(node)
-    if holder is not None and (holder.key_hash, holder.roles) == (key_hash, roles):
-        accessor_id, predecessors = holder.accessor_id, holder.predecessors
-        expect = holder.bootstrap_expect
-    else:
+    own = next((row for row in roster.holders(node) if row.key_id == key_hash), None)
+    if own is None:
         _check_former_roles(node, site, roster, permitted_roles)
-        if holder is None or holder.key_hash != key_hash:
-            _check_name_is_free(applicant, site, roster, now_ns)
-        accessor_id = str(uuid.uuid4())
-        predecessors = tuple(row.node_id for row in site.holders)
-        servers = {row.node for row in roster.tokens if row.kind == REPLICATION} - {node}
-        if servers:  # the invitation of the first server has decided
-            founders = max((row.bootstrap_expect for row in roster.machines().values()), default=0)
-        is_founder = SERVER in roles and not site.has_started and len(servers) < founders
-        expect = founders if is_founder else 0
+        _check_name_is_free(applicant, site, roster, now_ns)
+    elif own.roles != roles:
+        raise EnrolmentRefusedError(
+            f"{node} was enrolled as a {' and '.join(own.roles)}: repeat that role, or release the name"
+            f" with `{_release(own)}`"
+        )
+    elif (earlier := roster.planned().get(node)) and earlier.accessor_id == own.enrolment_id:
+        return replace(earlier, address=applicant.address)
+    servers = {row.node for row in roster.members if row.is_server} - {node}
+    if servers:  # the invitation of the first server has decided
+        founders = max((row.bootstrap_expect for row in roster.planned().values()), default=0)
+    is_founder = SERVER in roles and not site.has_started and len(servers) < founders
     return Machine(
-        node, roles, key_hash, applicant.address, accessor_id, expect, predecessors, site.revoked_s
+        node,
+        roles,
+        key_hash,
+        applicant.address,
+        own.enrolment_id if own else str(uuid.uuid4()),
+        founders if is_founder else 0,
+        tuple(row.node_id for row in site.holders),
     )
+
+
+def _release(machine: ListedMachine) -> str:
+    return f"proconsul machines revoke -force -keep-invitation {machine.datacenter}/{machine.node}"
 
 
 def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collection[str]) -> None:
     """Replacing a machine revokes its tokens, so a client must not replace even a dead server."""
-    kinds = {row.kind for row in roster.tokens_of(node)}
-    was_server = REPLICATION in kinds or any(row.is_server for row in site.holders)
-    for role, had_role in ((SERVER, was_server), (GATEWAY, GATEWAY in kinds)):
+    roles = {role for row in roster.holders(node) for role in row.roles}
+    was_server = SERVER in roles or any(row.is_server for row in site.holders)
+    for role, had_role in ((SERVER, was_server), (GATEWAY, GATEWAY in roles)):
         if had_role and role not in permitted:
             raise EnrolmentRefusedError(
                 f"the name {node} belongs to a {role} of {site.datacenter}: choose another with -node"
@@ -137,32 +153,55 @@ def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns
             f"cannot check whether the name {node} is free, because {datacenter} does not answer"
             f" ({site.problem}): start its servers and a gateway first"
         )
-    token = next((row.token for row in roster.tokens_of(node) if row.kind == AGENT), None)
-    if token is None:
-        return
-    holder = roster.machines().get(node)
-    predecessors = holder.predecessors if holder else ()
+    planned = roster.planned().get(node)
+    predecessors = planned.predecessors if planned else ()
     has_died = any(row.node_id not in predecessors for row in site.holders)
-    age_ns = now_ns - decode_time(bytes_of(token.raw_create_time))
-    if site.problem or not (has_died or age_ns > RESERVED_NS):
-        raise EnrolmentRefusedError(
-            f"another machine was enrolled as {node} in {datacenter}, and is not known to be dead:"
-            " choose another name with -node, or release this one with"
-            f" `proconsul acl token delete -id {token.accessor_id}`"
-        )
+    for holder in roster.holders(node):
+        if site.problem or not (has_died or now_ns - holder.enrolled_s * 10**9 > RESERVED_NS):
+            raise EnrolmentRefusedError(
+                f"another machine was enrolled as {node} in {datacenter}, and is not known to be dead:"
+                f" choose another name with -node, or release this one with `{_release(holder)}`"
+            )
+
+
+async def _add_to_record(
+    context: ServerContext, machine: Machine, datacenter: str, invitation: str
+) -> ListedMachine:
+    """Lists the machine unless it is listed, and revokes its predecessors."""
+    holders = context.membership.refresh().members(datacenter, machine.node)
+    row = next(
+        (row for row in holders if row.key_id == machine.key_hash), None
+    ) or listing.new_listing(
+        context,
+        datacenter,
+        machine.node,
+        machine.key_hash,
+        machine.roles,
+        enrolment_id=machine.accessor_id,
+        invitation=invitation,
+    )
+    replaced = {holder.enrolment_id for holder in holders} - {row.enrolment_id}
+    await context.membership.commit(
+        row, *(Revocation(Revoked.MACHINE, old, row.enrolled_s, "replaced") for old in replaced)
+    )
+    if replaced:
+        await reconcile(context)
+    return row
 
 
 async def provision(
-    context: ServerContext, machine: Machine, site: Site, roster: Roster, certificate: str
+    context: ServerContext,
+    machine: Machine,
+    site: Site,
+    roster: Roster,
+    certificate: str,
+    invitation: str,
 ) -> Enrolment:
-    """Creates the machine's tokens unless it has them, and revokes those of its predecessor."""
-    held = roster.tokens_of(machine.node)
-    if any(row.token.accessor_id == machine.accessor_id for row in held):
-        secrets = _issued_secrets(machine, held)
-    else:
-        secrets = {kind: str(uuid.uuid4()) for kind in token_kinds(machine.roles)}
-        await delete_tokens(context, held)
-        await create_tokens(context, site.datacenter, machine.node, secrets, machine.accessor_id)
+    """Lists the machine and creates its tokens, unless an earlier attempt has done that."""
+    row = await _add_to_record(context, machine, site.datacenter, invitation)
+    secrets = await issue_tokens(context, row)
+    if not context.membership.current.belongs(row):
+        raise EnrolmentRefusedError(f"{row.node} was revoked, or {row.datacenter} was removed")
     return Enrolment(
         datacenter=site.datacenter,
         domain=context.config.identity.domain.rstrip("."),
@@ -174,28 +213,13 @@ async def provision(
         retry_join=_join_addresses(machine, site, roster),
         bootstrap_expect=machine.bootstrap_expect,
         tokens=secrets,
+        membership=listing.first_copy(context.membership.current, row),
     )
-
-
-def _issued_secrets(machine: Machine, held: Sequence[MachineToken]) -> dict[str, str]:
-    """Returns the secrets that were committed with the agent token. Clones have the same description."""
-    agent = next(row.token for row in held if row.token.accessor_id == machine.accessor_id)
-    secrets = {
-        row.kind: row.token.secret_id
-        for row in held
-        if row.token.create_index == agent.create_index
-    }
-    if secrets.keys() != set(token_kinds(machine.roles)):
-        raise EnrolmentRefusedError(
-            f"a token of {machine.node} has been revoked: to issue new ones, run"
-            f" `proconsul acl token delete -id {agent.accessor_id}` and repeat this command"
-        )
-    return secrets
 
 
 def _join_addresses(machine: Machine, site: Site, roster: Roster) -> tuple[str, ...]:
     """Every machine joins one that was enrolled earlier, so they form one pool in any order of starting."""
-    others = [row for row in roster.machines().values() if row.node != machine.node]
+    others = [row for row in roster.planned().values() if row.node != machine.node]
     addresses = [*site.gossip_addresses, *(row.address for row in others if SERVER in row.roles)]
     if machine.bootstrap_expect or not addresses:
         addresses += [row.address for row in others]

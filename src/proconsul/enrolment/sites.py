@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
-from proconsul.domain.enrolment.agent_ca import AGENTS
 from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
 from proconsul.domain.federation import states
 from proconsul.gossip.core.serf.member import MemberStatus
@@ -56,14 +55,12 @@ class Sites:
             # An external node has no gossip check, and counts as living.
             checks = {row.check_id: row.status for row in catalog.node_checks(node).value}
             holders = [NameHolder(registered.id, checks.get(SERF_CHECK_ID) != CRITICAL, False)]
-        agent = self._context.store.metadata.get(AGENTS, node).value
         return Site(
             self._context.datacenter,
             self._gossip_keys(),
             rpc_addresses=tuple(rpc for _, rpc in servers),
             gossip_addresses=tuple(gossip for gossip, _ in servers),
             holders=tuple(holders),
-            revoked_s=agent.since_s if agent and not agent.key_ids else 0,
         )
 
     async def look_up(self, datacenter: str, node: str = "") -> Site:
@@ -79,7 +76,10 @@ class Sites:
                 return await context.call(methods.ENROLMENT_SITE, request)
         except (ProconsulError, TimeoutError) as error:
             problem = str(error) or "timeout"
-        servers = self._router.servers(datacenter)
+        servers, listed = (
+            self._router.servers(datacenter),
+            context.membership.current.datacenter(datacenter),
+        )
         return Site(
             datacenter,
             self._gossip_keys(),
@@ -92,6 +92,7 @@ class Sites:
             ),
             # Only a leader reports a federation state, and only a founder waits for further servers.
             has_started=context.store.federation.get(datacenter).value is not None
+            or bool(listed and listed.gateways)
             or any(server.expect < 2 for server in servers),
             problem=problem,
         )

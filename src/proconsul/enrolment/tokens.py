@@ -1,89 +1,91 @@
-"""The tokens of enrolled machines. Only the primary's leader calls these functions.
+"""Creates the tokens of enrolled machines, and deletes those that the membership record has revoked.
 
-They are ordinary global tokens, whose description names their machine. Replication therefore carries the
-list of machines to every datacenter that may become the primary.
+They are ordinary global tokens. `domain.enrolment.token_ledger` decides which of them are valid.
 """
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import uuid
-from collections.abc import Iterable, Mapping
-
-from msgspec import Struct
+from collections.abc import Mapping
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.machine_tokens import TokenOwner, owner_of
+from proconsul.domain.acl.machine_tokens import TokenOwner
 from proconsul.domain.base import raw_time
-from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES
+from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, token_kinds
+from proconsul.domain.enrolment.token_ledger import token_row
+from proconsul.domain.federation.membership import ListedMachine, ListedToken
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.server.membership import RECHECK_S
 from proconsul.state.table import POLICIES, TOKENS
 
+log = logging.getLogger("proconsul.enrolment")
+
 INITIAL_TOKENS_CREATED = Record("initial-tokens", bool)
+PAUSE_S = 0.5
+"""Changes of the record within this time are handled together."""
+UPGRADE_POLL_S = 5.0
 
 
-class MachineToken(Struct, frozen=True):
-    node: str
-    kind: str
-    token: t.ACLToken
+async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[str, str]:
+    """Returns the machine's secrets by kind. Creates the tokens that it lacks, on the primary's leader."""
+    ledger, secrets = context.membership.ledger, dict[str, str]()
+    earlier = ledger.rows_of(machine)
+    for row in earlier:
+        token = context.store.acl.token_by_accessor(row.accessor_id).value
+        if token and ledger.restorable(token.secret_id) == row:
+            secrets[row.kind] = token.secret_id
+    new = {}
+    for kind in token_kinds(machine.roles):
+        if kind not in secrets:
+            secret = secrets[kind] = str(uuid.uuid4())
+            # A leader of an older build recognises the machine by this accessor.
+            accessor = machine.enrolment_id if kind == AGENT and not earlier else str(uuid.uuid4())
+            new[secret] = token_row(machine, kind, secret, accessor)
+    await create_tokens(context, new)
+    return secrets
 
 
-def machine_token(token: t.ACLToken, datacenter: str) -> MachineToken | None:
-    """Returns None unless the token belongs to an enrolled machine of the datacenter."""
-    if (owner := owner_of(token)) and owner.datacenter == datacenter:
-        return MachineToken(owner.node, owner.kind, token)
-    return None
-
-
-async def machine_tokens(context: ServerContext, datacenter: str) -> list[MachineToken]:
-    """Returns the tokens of all enrolled machines of a datacenter."""
-    found: list[MachineToken] = []
-
-    def collect(token: t.ACLToken) -> bool:
-        if row := machine_token(token, datacenter):
-            found.append(row)
-        return False
-
-    await run_steps(context.store.acl.all(TOKENS, collect))
-    return found
-
-
-async def delete_tokens(context: ServerContext, tokens: Iterable[MachineToken]) -> None:
-    """Revokes the tokens in one commit."""
-    if accessors := [row.token.accessor_id for row in tokens]:
-        await context.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(accessors))
-
-
-async def create_tokens(
-    context: ServerContext, datacenter: str, node: str, secrets: Mapping[str, str], accessor_id: str
-) -> None:
-    """Creates a token for each kind in `secrets`, in one commit. The agent token gets `accessor_id`."""
-    tokens = [
-        t.ACLToken(
-            accessor_id=accessor_id if kind == AGENT else str(uuid.uuid4()),
+async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken]) -> None:
+    """Lists tokens, given by their secrets, and then creates the missing ones in one commit."""
+    if not rows:
+        return
+    await context.membership.commit(*rows.values())
+    acl, tokens = context.store.acl, []
+    for secret, row in rows.items():
+        if acl.token_by_secret(secret).value is not None:
+            continue
+        is_agent, is_taken = row.kind == AGENT, acl.token_by_accessor(row.accessor_id).value
+        token = t.ACLToken(
+            accessor_id=str(uuid.uuid4()) if is_taken else row.accessor_id,
             secret_id=secret,
-            description=TokenOwner(kind, node, datacenter).description,
-            policies=None if kind == AGENT else [await _ensure_policy(context, kind)],
-            node_identities=[t.ACLNodeIdentity(node, datacenter)] if kind == AGENT else None,
+            description=TokenOwner(row.kind, row.node, row.datacenter).description,
+            policies=None if is_agent else [await _ensure_policy(context, row.kind)],
+            node_identities=[t.ACLNodeIdentity(row.node, row.datacenter)] if is_agent else None,
             raw_create_time=raw_time(context.unix_ns()),
-        ).hashed()
-        for kind, secret in secrets.items()
-    ]
+        )
+        tokens.append(token.hashed())
     if tokens:
         await context.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest(tokens))
+    for token in tokens:
+        log.info("created the %s: accessorID=%s", token.description, token.accessor_id)
 
 
 async def _ensure_policy(context: ServerContext, kind: str) -> t.ACLLink:
     """Returns a link to the policy of a kind of token. Rules that an operator has changed are kept."""
-    name = f"proconsul-{kind}"
-    policy = context.store.acl.stored_by_name(POLICIES, name)
+    name, acl = f"proconsul-{kind}", context.store.acl
+    # With a fixed ID, the tokens in secondaries keep their link if a restore has lost the policy.
+    policy_id = str(uuid.uuid5(uuid.NAMESPACE_URL, f"proconsul://policy/{kind}"))
+    policy = acl.stored_by_name(POLICIES, name) or acl.stored(POLICIES, policy_id)
     if policy is None:
         policy = t.ACLPolicy(
-            id=str(uuid.uuid4()),
+            id=policy_id,
             name=name,
             description=f"For the {kind} tokens of enrolled nodes",
             rules=POLICY_RULES[kind],
@@ -99,10 +101,63 @@ async def create_initial_tokens(context: ServerContext) -> None:
         return
     if context.store.metadata.get(INITIAL_TOKENS_CREATED).value:
         return
-    missing = {
-        kind: secret
+    name = context.datacenter, identity.node_name.lower()
+    # Without the managed CA, no machine is listed.
+    own = next(iter(context.membership.refresh().members(*name)), ListedMachine(*name, "", "", ()))
+    ledger = context.membership.ledger
+    rows = {
+        secret: ledger.listed(secret) or token_row(own, kind, secret, str(uuid.uuid4()))
         for kind, secret in secrets.items()
-        if context.store.acl.token_by_secret(secret).value is None
     }
-    await create_tokens(context, context.datacenter, identity.node_name, missing, str(uuid.uuid4()))
+    await create_tokens(context, {key: row for key, row in rows.items() if ledger.is_valid(row)})
     await context.update_record(INITIAL_TOKENS_CREATED, lambda _: True)
+
+
+async def stored_rows(context: ServerContext) -> dict[str, ListedToken]:
+    """Returns the rows of the machines' tokens in this datacenter's state, by accessor ID."""
+    context.membership.refresh()
+    ledger, found = context.membership.ledger, dict[str, ListedToken]()
+
+    def collect(token: t.ACLToken) -> bool:
+        if row := ledger.row_of(token):
+            found[token.accessor_id] = row
+        return False
+
+    await run_steps(context.store.acl.all(TOKENS, collect))
+    return found
+
+
+async def reconcile(context: ServerContext) -> None:
+    """Deletes revoked tokens, and lists those of older builds. Every leader runs it.
+
+    A secondary does not wait for the primary, because only a deletion expires the caches of its agents.
+    It needs no fence during a promotion, since all datacenters reach the same result.
+    """
+    rows, ledger = await stored_rows(context), context.membership.ledger
+    listed, is_primary = ledger.record.tokens, context.config.identity.is_primary
+    revoked = [
+        accessor
+        for accessor, row in rows.items()
+        if not ledger.is_valid(listed.get(row.id, row)) and (is_primary or row.id in listed)
+    ]
+    if revoked:
+        await context.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(revoked))
+        log.info("deleted revoked tokens of machines: count=%d", len(revoked))
+    unlisted = [row for row in rows.values() if row.id not in listed and ledger.is_valid(row)]
+    if unlisted and is_primary and records_deletions(context):
+        await context.membership.commit(*unlisted)
+
+
+async def reconcile_forever(context: ServerContext) -> None:
+    """A leader routine. A restore starts it again."""
+    while True:
+        record = context.membership.refresh()
+        timeout_s = RECHECK_S if records_deletions(context) else UPGRADE_POLL_S
+        await reconcile(context)
+        await asyncio.sleep(PAUSE_S)
+        await context.membership.next_change(record, timeout_s)
+
+
+def records_deletions(context: ServerContext) -> bool:
+    """Returns False while a server may lead that would delete a token without revoking it in the record."""
+    return context.raft_servers().has(Capability.MEMBERSHIP)

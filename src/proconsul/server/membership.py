@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from proconsul.cluster import membership_file
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement
+from proconsul.domain.enrolment.token_ledger import TokenLedger
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.roles import Roles
@@ -43,10 +44,18 @@ class MembershipTracker:
         """The rows in Raft at `_stored_version`."""
         self._stored_version: object = None
         self._committing = asyncio.Lock()
+        self._ledger = TokenLedger(self.current)
 
     @property
     def roles(self) -> Roles:
         return self.current.roles
+
+    @property
+    def ledger(self) -> TokenLedger:
+        """The tokens of machines in `current`."""
+        if self._ledger.record is not self.current:
+            self._ledger = TokenLedger(self.current)
+        return self._ledger
 
     @property
     def is_overridden(self) -> bool:

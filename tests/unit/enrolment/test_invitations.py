@@ -13,7 +13,9 @@ from msgspec.structs import replace
 from proconsul.domain.acl.requests import ACLTokenDeleteRequest
 from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeRequest
 from proconsul.domain.enrolment.machines import Enrolment, SiteRequest
+from proconsul.domain.enrolment.token_ledger import token_hash
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError, PermissionDeniedError
+from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import invitations, tokens
@@ -184,8 +186,8 @@ async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
         with pytest.raises(DomainError, match="interrupted"):
             await cluster.first.call(methods.INVITATION_REDEEM, RedeemRequest(line.secret, machine))
     got = await enrol(line, machine)
-    held = [row for row in await tokens.machine_tokens(context, "dc1") if row.node == "g1"]
-    assert sorted(row.token.secret_id for row in held) == sorted(got.tokens.values())
+    held = [row.id for row in (await tokens.stored_rows(context)).values() if row.node == "g1"]
+    assert sorted(held) == sorted(map(token_hash, got.tokens.values()))
 
 
 async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: Cluster) -> None:
@@ -247,7 +249,7 @@ async def test_a_new_datacenter_forms_through_a_gateway_in_any_order(cluster: Cl
     assert {"server.dc2.consul", "s1.server.dc2.consul"} < names(got[1])
     assert got[1].primary_gateways == (host_port(line.gateways[0]),)
 
-    await invitations.revoke_datacenter(cluster.first.context, "dc2")
+    await cluster.first.call(methods.FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2"))
     assert not any(cluster.has_token(secret) for row in got for secret in row.tokens.values())
     assert all(map(cluster.has_token, cluster.initial_tokens.values()))
     with refused("revoked"):
@@ -275,7 +277,10 @@ async def test_a_client_of_a_secondary_needs_only_its_own_servers(cluster: Clust
 
 
 async def test_revoked_initial_tokens_stay_revoked(cluster: Cluster) -> None:
-    await invitations.revoke_datacenter(cluster.first.context, "dc1")
+    for accessor in await tokens.stored_rows(cluster.first.context):
+        await cluster.first.call(
+            methods.ACL_TOKEN_DELETE, ACLTokenDeleteRequest(ROOT, token_id=accessor)
+        )
     await tokens.create_initial_tokens(cluster.first.context)
     assert not any(map(cluster.has_token, cluster.initial_tokens.values()))
 
@@ -288,7 +293,6 @@ async def test_a_removed_datacenter_needs_a_new_invitation(cluster: Cluster) -> 
     with refused("removed"):
         await enrol(line, applicant("t2", "server"))
     await until(lambda: not any(map(cluster.has_token, got.tokens.values())))
-    assert not await tokens.machine_tokens(context, "dc2")
     assert (
         await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
     ).bootstrap_expect == 1

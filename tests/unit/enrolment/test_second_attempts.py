@@ -26,7 +26,7 @@ async def warning(cluster: Cluster) -> str:
 async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) -> None:
     line, key = await cluster.invite(uses=1), new_key()
     await enrol(line, applicant("g1", "gateway", key))
-    with pytest.raises(EnrolmentRefusedError, match="used up"):
+    with pytest.raises(EnrolmentRefusedError, match="enrolled as a gateway"):
         await enrol(line, applicant("g1", "server", key))
 
 

@@ -9,7 +9,7 @@ import tempfile
 from functools import partial
 
 from proconsul.cli.errors import CommandError
-from proconsul.cli.setup.credentials import Credentials, new_gossip_key
+from proconsul.cli.setup.credentials import Credentials, new_gossip_key, new_token
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.texts import Datacenter
 from proconsul.cli.snapshot.sources import open_snapshot
@@ -19,7 +19,6 @@ from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentName, Signer
 from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.federation.roles import ROLES
-from proconsul.enrolment.tokens import machine_token
 from proconsul.raft.snapshot_archive import read_archive
 from proconsul.state.portability import examine
 from proconsul.state.system_metadata import value_of
@@ -39,7 +38,7 @@ def recover(plan: Plan, parsed: Parsed) -> Credentials:
         Datacenter(plan.datacenter, plan.datacenter),
         is_first_server=True,
         gossip_keys=[new_gossip_key()],
-        tokens=_machine_tokens(tables, plan),
+        tokens={kind: new_token() for kind in token_kinds(plan.roles)},
         write_certificate=partial(tls_files.create_first, name=name, signer=signer),
         management_token=_management_token(tables),
     )
@@ -64,21 +63,6 @@ def _signer(tables: Tables, datacenter: str) -> Signer:
     if owner != datacenter:
         raise CommandError(f"The snapshot is of {owner}: add -datacenter {owner}")
     return signer
-
-
-def _machine_tokens(tables: Tables, plan: Plan) -> dict[str, str]:
-    by_node: dict[str, dict[str, str]] = {}
-    for token in TOKENS.rows(tables).values():
-        if found := machine_token(token, plan.datacenter):
-            by_node.setdefault(found.node, {})[found.kind] = token.secret_id
-    kinds = token_kinds(plan.roles)
-    fitting = sorted(node for node, tokens in by_node.items() if tokens.keys() >= set(kinds))
-    if plan.machine.name not in fitting:
-        raise CommandError(
-            f"The snapshot has no {' and '.join(plan.roles)} named {plan.machine.name}: give -node and"
-            f" -role of the server that this machine replaces ({', '.join(fitting[:9]) or 'none fits'})"
-        )
-    return {kind: by_node[plan.machine.name][kind] for kind in kinds}
 
 
 def _management_token(tables: Tables) -> str:

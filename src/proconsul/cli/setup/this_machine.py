@@ -26,6 +26,7 @@ from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.invitations import ID_CHARS, hash_secret
 from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.enrolment.machines import token_file
 from proconsul.pki.pins import pinned_roots
 from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
@@ -202,6 +203,7 @@ def _write_data(plan: Plan, obtained: Credentials) -> None:
     for name in stale:
         (plan.data / name).unlink(missing_ok=True)
     obtained.write_certificate(plan.data)
+    token_file.write(plan.data, token_file.OwnTokens(dict(obtained.tokens)))
     # `encrypt` holds one key, but there are several during a rotation.
     for pool in ("local", "remote") if plan.machine.is_server else ("local",):
         atomic_file.write(plan.data / "serf" / f"{pool}.keyring", json.dumps(obtained.gossip_keys))

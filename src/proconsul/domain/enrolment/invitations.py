@@ -9,11 +9,12 @@ import base64
 import hashlib
 import re
 import zlib
-from typing import Self
+from typing import Annotated, Self
 
 import msgspec
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.enrolment.machines import ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
@@ -90,8 +91,11 @@ class Invitation(msgspec.Struct, frozen=True):
     epoch: int
     """Of the primary that created it."""
     is_revoked: bool = False
+    """For older builds. The membership record has the revocation, too."""
     uses: tuple[Machine, ...] = ()
-    """`len(uses) <= uses_max`"""
+    """A restore may lose some, but the membership record still names the invitation of each machine."""
+    incarnation: Annotated[int, Capability.MEMBERSHIP] = 0
+    """Of `datacenter`."""
 
     @property
     def id(self) -> str:

@@ -108,19 +108,19 @@ def token_kinds(roles: Collection[str]) -> list[str]:
 
 
 class Machine(GoStruct, frozen=True, gc=False):
-    """A machine that has been admitted."""
+    """How an admitted machine is to join. The membership record says whether it still belongs."""
 
     node: str
     roles: tuple[str, ...]
     key_hash: str
     address: Address
     accessor_id: str
-    """Of its agent token. The machine holds its name for as long as this token exists."""
+    """The ID of its enrolment, and of its first agent token."""
     bootstrap_expect: int
     predecessors: tuple[str, ...]
     """The IDs of the dead nodes that had its name."""
     revoked_s: int = 0
-    """`Site.revoked_s` at its enrolment. That revocation concerned a predecessor."""
+    """Only older builds use this."""
 
 
 class SiteRequest(QueryOptions, frozen=True, gc=False):
@@ -151,5 +151,3 @@ class Site(GoStruct, frozen=True, gc=False):
     """False if it has never had a leader."""
     problem: str = ""
     """Why its leader did not answer. The other fields are incomplete then."""
-    revoked_s: int = 0
-    """The Unix time at which the agent with the requested name was revoked; 0 if it is not."""

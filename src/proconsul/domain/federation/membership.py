@@ -69,9 +69,43 @@ class ListedMachine(Struct, frozen=True, order=True):
     def is_server(self) -> bool:
         return SERVER in self.roles
 
+    @property
+    def place(self) -> tuple[str, int, str]:
+        """Equal for the machines that have replaced each other."""
+        return self.datacenter, self.incarnation, self.node
+
     def merged(self, other: ListedMachine) -> ListedMachine:
         """Chooses between two enrolments of the same key."""
         return max(self, other, key=lambda row: (row.incarnation, row.enrolled_s, row))
+
+
+class ListedToken(Struct, frozen=True, order=True):
+    """A token that ends with its machine."""
+
+    id: str
+    """The hash of the secret."""
+    enrolment_id: str
+    """Empty if an older build issued it. It then belongs to the machine that such a build enrolled."""
+    datacenter: str
+    incarnation: int
+    node: str
+    kind: str
+    """Empty for an operator's copy, whose permissions are unknown, so that it is never created again."""
+    accessor_id: str
+
+    @property
+    def place(self) -> tuple[str, int, str]:
+        return self.datacenter, self.incarnation, self.node
+
+    def is_of(self, machine: ListedMachine) -> bool:
+        """Returns True if the token belongs to this machine."""
+        if self.enrolment_id:
+            return self.enrolment_id == machine.enrolment_id
+        return not machine.signature and self.place == machine.place
+
+    def merged(self, other: ListedToken) -> ListedToken:
+        """Prefers the row that names its enrolment."""
+        return max(self, other)
 
 
 class Revoked(StrEnum):
@@ -102,13 +136,14 @@ class Revocation(Struct, frozen=True, order=True):
         return min(self, other)
 
 
-Row: TypeAlias = Roles | Trust | Datacenter | ListedMachine | Revocation
+Row: TypeAlias = Roles | Trust | Datacenter | ListedMachine | ListedToken | Revocation
 
 TRUST = Record("trust", Trust)
 DATACENTERS = Record("datacenter", Datacenter)
 MACHINES = Record("machine", ListedMachine)
+TOKENS = Record("machine-token", ListedToken)
 REVOCATIONS = Record("revocation", Revocation)
-_RECORDS: tuple[Record[Any], ...] = (ROLES, TRUST, DATACENTERS, MACHINES, REVOCATIONS)
+_RECORDS: tuple[Record[Any], ...] = (ROLES, TRUST, DATACENTERS, MACHINES, TOKENS, REVOCATIONS)
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
 
@@ -121,6 +156,7 @@ class Membership(Struct, frozen=True):
     datacenters: Mapping[str, Datacenter] = field(default_factory=dict)
     machines: Mapping[str, ListedMachine] = field(default_factory=dict)
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
+    tokens: Mapping[str, ListedToken] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -137,6 +173,7 @@ class Membership(Struct, frozen=True):
             _union({}, (row for row in rows if isinstance(row, Datacenter))),
             _union({}, (row for row in rows if isinstance(row, ListedMachine))),
             _union({}, (row for row in rows if isinstance(row, Revocation))),
+            _union({}, (row for row in rows if isinstance(row, ListedToken))),
         )
 
     @classmethod
@@ -157,7 +194,8 @@ class Membership(Struct, frozen=True):
         rows |= _encode(REVOCATIONS, self.revocations)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
-        return rows | _encode(MACHINES, self.machines) | _encode(DATACENTERS, self.datacenters)
+        rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
+        return rows | _encode(DATACENTERS, self.datacenters)
 
     def merged(self, other: Membership) -> Membership:
         """Returns what follows from both copies. It never undoes a removal, a revocation or an epoch."""
@@ -167,6 +205,7 @@ class Membership(Struct, frozen=True):
             _union(self.datacenters, other.datacenters.values()),
             _union(self.machines, other.machines.values()),
             _union(self.revocations, other.revocations.values()),
+            _union(self.tokens, other.tokens.values()),
         )
 
     def revocation(self, kind: Revoked, subject: str) -> Revocation | None:

@@ -6,6 +6,7 @@ from proconsul.domain import options as o
 from proconsul.domain.enrolment import agent_ca as ac
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment import machines as en
+from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.held_certificates import Census
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
@@ -35,6 +36,12 @@ INVITATION_LIST = Method("Invitation.List", o.DCSpecificRequest, inv.InvitationL
 INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, Routing.PRIMARY,
     owner=Owner.PRIMARY, access=Access.ENROLMENT)
 INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
+
+MACHINES_MISSING_TOKENS = Method("Machines.MissingTokens", tc.TokenWatch, tc.MissingTokens)
+MACHINES_CLAIM_TOKENS = write("Machines.ClaimTokens", tc.TokenClaim, tc.ClaimResult, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
+MACHINES_RETURN_TOKENS = write("Machines.ReturnTokens", tc.LostTokens, bool, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
 
 AGENT_CA_TRUST = Method("AgentCA.Trust", o.DCSpecificRequest, ac.TrustResponse)
 AGENT_CA_PROGRESS = Method("AgentCA.Progress", o.DCSpecificRequest, ac.Progress)

@@ -19,6 +19,7 @@ from proconsul.server.acl import (
     leader,
     legacy,
     logins,
+    machine_tokens,
     policies,
     roles,
     tokens,
@@ -51,6 +52,10 @@ def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem
         partial(leader.initialize, system),
         primary_routines=leader.leader_routines(system, is_primary=True),
         secondary_routines=leader.leader_routines(system, is_primary=False),
-        loops={"acl-cache": resolver.watch_remote_rows, "token-watches": resolver.watches.run},
+        loops={
+            "acl-cache": resolver.watch_remote_rows,
+            "token-watches": resolver.watches.run,
+            "revoked-tokens": partial(machine_tokens.follow_record, context, resolver),
+        },
         replicators=system.replication.by_kind if system.replication is not None else {},
     )

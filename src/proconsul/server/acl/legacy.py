@@ -24,6 +24,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import compute
+from proconsul.server.acl import machine_tokens
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import new_id
 from proconsul.server.reads import RequestError, read, with_meta
@@ -60,6 +61,10 @@ class Legacy:
             raise RequestError("Invalid ACL Operation")
         elif acl.id == ANONYMOUS_SECRET:
             raise PermissionDeniedError("Cannot delete anonymous token")
+        else:
+            await machine_tokens.before_delete(
+                self._context, self._rows.token_by_secret(acl.id).value
+            )
         command = replace(request, acl=acl)
         result = await self._system.write(MessageType.ACL, command, "token", acl.id)
         return result if isinstance(result, str) else ""

@@ -21,6 +21,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.machine_tokens import return_lost
 from proconsul.server.context import ServerContext
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
@@ -190,10 +191,13 @@ class ReplicatedTokens:
         self._context, self._rows = context, context.store.acl
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
-        response = await self._context.primary.read(
-            methods.ACL_TOKEN_LIST,
-            r.ACLTokenListRequest(token=secret, include_global=True, min_query_index=min_index),
+        read, request = (
+            self._context.primary.read,
+            r.ACLTokenListRequest(token=secret, include_global=True),
         )
+        response = await read(methods.ACL_TOKEN_LIST, replace(request, min_query_index=min_index))
+        if await return_lost(self._context, response.tokens or (), secret):
+            response = await read(methods.ACL_TOKEN_LIST, request)
         return response.index, response.tokens or ()
 
     async def whole(

@@ -37,7 +37,9 @@ class StoreSource:
         *,
         is_primary: bool,
         stall: StallMonitor | None = None,
+        is_revoked: Callable[[ACLToken], bool] = lambda _: False,
     ) -> None:
+        self._is_revoked = is_revoked
         self._store, self._is_primary, self._unix_ns = store, is_primary, unix_ns
         self._stall = stall
         self._has_tokens = is_primary or settings.enable_token_replication
@@ -48,9 +50,11 @@ class StoreSource:
             return True, ACLToken(
                 accessor_id=SERVER_TOKEN, secret_id=secret, type=TYPE_MANAGEMENT, local=True
             )
+        token = self._store.acl.token_by_secret(secret).value
+        if token is not None and self._is_revoked(token):
+            return True, None
         if not self._has_tokens or (self._stall and self._stall.is_behind):
             return False, None
-        token = self._store.acl.token_by_secret(secret).value
         is_copy = not (self._is_primary or (token and token.local))
         if is_copy and self._stall and self._stall.stops_writes:
             return False, None
@@ -92,6 +96,7 @@ def store_source(context: ServerContext) -> StoreSource:
         context.unix_ns,
         is_primary=is_primary,
         stall=context.stall,
+        is_revoked=lambda token: context.membership.ledger.is_revoked(token),  # noqa: PLW0108 - it is replaced
     )
 
 

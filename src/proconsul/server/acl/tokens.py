@@ -22,6 +22,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl import machine_tokens
 from proconsul.server.acl.checks import (
     links_by_id,
     node_identities,
@@ -60,7 +61,7 @@ class Tokens:
             call.authorizer.require("acl:read")
 
         def build(found: t.ACLToken | None) -> r.ACLTokenResponse:
-            token = found
+            token = None if found and self._context.membership.ledger.is_revoked(found) else found
             if token is not None and by_accessor:
                 token = _visible(token, call)
             redacted = token is not None and token.secret_id == t.REDACTED
@@ -175,7 +176,7 @@ class Tokens:
             description=given.description or token.description,
             raw_expiration_time=token.raw_expiration_time,
         )
-        return await self._set(copy, create=False)
+        return await self._set(copy, create=False, original=token)
 
     async def delete(self, request: r.ACLTokenDeleteRequest, call: Call) -> str:
         call.authorizer.require("acl:write")
@@ -189,13 +190,16 @@ class Tokens:
             raise RequestError("Deletion of the request's authorization token is not permitted")
         if not self._system.is_primary and (token is None or not token.local):
             return await self._system.ask_primary(methods.ACL_TOKEN_DELETE, request)
+        await machine_tokens.before_delete(self._context, token, accessor)
         if token is None:
             return ""
         command = r.ACLTokenBatchDeleteRequest([accessor])
         await self._system.write(MessageType.ACL_TOKEN_DELETE, command, "token", token.secret_id)
         return token.accessor_id
 
-    async def _set(self, token: t.ACLToken, *, create: bool) -> t.ACLToken:
+    async def _set(
+        self, token: t.ACLToken, *, create: bool, original: t.ACLToken | None = None
+    ) -> t.ACLToken:
         if not self._system.keeps_tokens:
             raise RequestError("Cannot upsert tokens within this datacenter")
         if not self._system.is_primary and not token.local:
@@ -206,15 +210,16 @@ class Tokens:
             except StateError as error:
                 raise RequestError(f"Failed acl token lookup by accessor: {error}") from error
         is_new = create or not token.accessor_id
-        return await self._store(self._created(token) if is_new else self._updated(token))
+        token = self._checked(self._created(token) if is_new else self._updated(token))
+        await machine_tokens.before_write(self._context, token, original)
+        return await self._store(token)
 
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
         """Creates the token of a login. The caller has checked that this datacenter may write it."""
         token = replace(self._created(token), auth_method=auth_method)
-        return await self._store(token, is_login=True)
+        return await self._store(self._checked(token), is_login=True)
 
     async def _store(self, token: t.ACLToken, *, is_login: bool = False) -> t.ACLToken:
-        token = self._checked(token)
         command = r.ACLTokenBatchSetRequest(
             [token], allow_missing_links=is_login, prohibit_unprivileged=is_login
         )

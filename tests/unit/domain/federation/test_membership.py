@@ -14,6 +14,7 @@ rows = st.one_of(
     st.builds(Roles, removals=st.dictionaries(names, numbers)),
     st.builds(m.Datacenter, names, numbers, numbers, st.binary(max_size=1), st.booleans()),
     st.builds(m.ListedMachine, names, ids, ids, ids, st.just(("server",)), numbers, ids, numbers),
+    st.builds(m.ListedToken, ids, ids, names, numbers, ids, ids, ids),
     st.builds(m.Revocation, st.sampled_from(m.Revoked), ids, numbers),
 )
 copies = st.lists(rows, max_size=20).map(lambda found: m.Membership.of(*found))

@@ -14,7 +14,8 @@ NEEDS = {
     "acl:write": f"""
         ACL.TokenSet ACL.TokenClone ACL.TokenDelete ACL.PolicySet ACL.PolicyDelete ACL.RoleSet
         ACL.RoleDelete ACL.AuthMethodSet ACL.AuthMethodDelete ACL.BindingRuleSet ACL.BindingRuleDelete
-        ACL.Apply ACL.List Enrolment.Site Invitation.Create Invitation.Revoke {MANAGEMENT}""",
+        ACL.Apply ACL.List Enrolment.Site Invitation.Create Invitation.Revoke Machines.ReturnTokens
+        {MANAGEMENT}""",
     "operator:read": """
         FederationState.Get FederationState.List Federation.History Federation.Inspect Federation.Primary
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails

@@ -18,7 +18,7 @@ from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
 from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.roles import ROLES
 from proconsul.enrolment.invitations import invitations_to, summarize
-from proconsul.enrolment.tokens import machine_tokens
+from proconsul.enrolment.tokens import reconcile, stored_rows
 from proconsul.federation.primary.removal.enforcement import purge, purge_forever
 from proconsul.federation.primary.removal.exposures import exposures
 from proconsul.gossip.core.serf import MemberStatus
@@ -58,6 +58,7 @@ class _Removals:
             return plan
         await purge(context, target)  # an undo must not bring back what an interrupted removal left
         await self._commit(target, removed=not request.undo)
+        await reconcile(context)
         await purge(context, target)
         notification = RolesRequest(context.datacenter, context.config.identity.node_name)
         responses = await self._ask_others(target, methods.FEDERATION_ROLES, notification)
@@ -73,7 +74,8 @@ class _Removals:
                 f"{target} is the primary: first make another datacenter the primary with"
                 " `proconsul federation promote`"
             )
-        tokens, invitations = await machine_tokens(context, target), invitations_to(context, target)
+        stored, invitations = await stored_rows(context), invitations_to(context, target)
+        tokens = tuple(accessor for accessor, row in stored.items() if row.datacenter == target)
         roles, known = context.membership.refresh().roles, self._datacenters()
         if not (tokens or invitations or target in {*known, *roles.removals, *roles.primaries}):
             return Removal(
@@ -97,7 +99,7 @@ class _Removals:
         return Removal(
             servers=tuple(name for name, server in servers.items() if server.datacenter == target),
             gateways=len(state.mesh_gateways or ()) if state else 0,
-            tokens=tuple(row.token.accessor_id for row in tokens),
+            tokens=tokens,
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, facts),
             exposures=tuple(exposures(context)),

@@ -15,7 +15,6 @@ from proconsul.domain.federation.states import (
     FederationStateRequest,
 )
 from proconsul.domain.log.messages import MessageType
-from proconsul.enrolment.invitations import revoke_datacenter
 from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.util.errors import ProconsulError
 
@@ -51,7 +50,7 @@ async def keep_out(
 
 
 async def purge(context: ServerContext, datacenter: str) -> None:
-    """Deletes the tokens, invitations and gateways of a datacenter, if it is removed and we are the primary.
+    """Deletes the gateways of a datacenter, if it is removed and we are the primary.
 
     Replication deletes the copies. Raises `ProconsulError`.
     """
@@ -60,7 +59,6 @@ async def purge(context: ServerContext, datacenter: str) -> None:
         is_removed = datacenter in context.membership.refresh().roles.removed - {context.datacenter}
         if not is_removed or not context.config.identity.is_primary:
             return
-        await revoke_datacenter(context, datacenter)
         if context.store.federation.get(datacenter).value is not None:
             state = FederationState(datacenter=datacenter)
             request = FederationStateRequest(

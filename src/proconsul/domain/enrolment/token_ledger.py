@@ -1,0 +1,77 @@
+"""Decides from the membership record which tokens belong to machines, and which are revoked (ADR 38).
+
+The record lists the hash of each secret. A description counts only for a token that it does not list yet,
+which is how the tokens of older builds enter it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+
+from proconsul.domain.acl.machine_tokens import owner_of
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.federation.membership import ListedMachine, ListedToken, Membership, Revoked
+
+
+def token_hash(secret: str) -> str:
+    """Returns the ID of a token's row. Secrets are random UUIDs, so they need no slow hash."""
+    return hashlib.sha256(f"proconsul listed token {secret}".encode(errors="replace")).hexdigest()
+
+
+def token_row(machine: ListedMachine, kind: str, secret: str, accessor_id: str) -> ListedToken:
+    """Returns the row of a token that is issued to a machine."""
+    owner = machine.enrolment_id, machine.datacenter, machine.incarnation, machine.node
+    return ListedToken(token_hash(secret), *owner, kind, accessor_id)
+
+
+class TokenLedger:
+    """An index of one version of the record."""
+
+    def __init__(self, record: Membership) -> None:
+        self.record = record
+        self._by_name = defaultdict[tuple[str, str], list[ListedMachine]](list)
+        for machine in record.machines.values():
+            self._by_name[machine.datacenter, machine.node].append(machine)
+
+    def listed(self, secret: str) -> ListedToken | None:
+        """Returns the row of a secret, revoked or not."""
+        return self.record.tokens.get(token_hash(secret))
+
+    def row_of(self, token: ACLToken) -> ListedToken | None:
+        """Returns the row that a token has or should get. It is None unless the token is a machine's."""
+        secret_hash = token_hash(token.secret_id)
+        if (row := self.record.tokens.get(secret_hash)) or (owner := owner_of(token)) is None:
+            return row
+        place = owner.datacenter, self.record.roles.incarnation(owner.datacenter), owner.node
+        return ListedToken(secret_hash, "", *place, owner.kind, token.accessor_id)
+
+    def is_valid(self, row: ListedToken) -> bool:
+        """Returns False if the token was deleted, its machine revoked, or its datacenter removed."""
+        record, named = self.record, self._by_name.get((row.datacenter, row.node), ())
+        owners = [machine for machine in named if row.is_of(machine)]
+        if owners:
+            has_owner = any(map(record.belongs, owners))
+        elif row.enrolment_id:  # the machine's row may arrive later
+            has_owner = not record.revocation(Revoked.MACHINE, row.enrolment_id)
+        else:
+            has_owner = not any(machine.incarnation == row.incarnation for machine in named)
+        return (
+            has_owner
+            and record.roles.admits(row.datacenter, row.incarnation)
+            and not record.revocation(Revoked.TOKEN, row.id)
+        )
+
+    def is_revoked(self, token: ACLToken) -> bool:
+        """Returns True if a stored token must not resolve."""
+        row = self.row_of(token)
+        return row is not None and not self.is_valid(row)
+
+    def restorable(self, secret: str) -> ListedToken | None:
+        """Returns the row of a secret whose token must be created again if it is lost."""
+        row = self.listed(secret)
+        return row if row and row.kind and self.is_valid(row) else None
+
+    def rows_of(self, machine: ListedMachine) -> list[ListedToken]:
+        """Returns the rows of all tokens that a machine has or had."""
+        return [row for row in self.record.tokens.values() if row.is_of(machine)]

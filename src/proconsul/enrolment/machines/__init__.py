@@ -1,0 +1,1 @@
+"""Enrolled machines: their list, their revocation, and the tokens that they regain by their keys."""

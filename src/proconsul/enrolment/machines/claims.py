@@ -1,0 +1,145 @@
+"""Gives machines their tokens back after a restore or a forced promotion has lost them (ADR 20).
+
+The machine supplies the secrets, so its files and a running Envoy stay as they are. The record decides the
+permissions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+
+from msgspec.structs import replace
+
+from proconsul.domain.acl.types import RESERVED_PREFIX
+from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.enrolment import token_claims as c
+from proconsul.domain.enrolment.agent_ca import UnmanagedError
+from proconsul.domain.enrolment.machines import REPLICATION, TOKEN_KINDS, token_kinds
+from proconsul.domain.enrolment.token_ledger import token_row
+from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
+from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
+from proconsul.enrolment import tokens
+from proconsul.pki.token_claims import verify_claim
+from proconsul.rpc.table import Call
+from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import read
+from proconsul.state.watch import QueryResult
+
+
+class TokenClaims:
+    """The endpoints. `lock` serialises them with enrolments."""
+
+    def __init__(self, context: ServerContext, lock: asyncio.Lock) -> None:
+        self._context, self._acl, self._lock = context, context.store.acl, lock
+
+    def to_tokens(self, request: c.TokenWatch) -> c.TokenWatch:
+        """Sends a server's watch to the primary, since nothing is replicated once its token is lost there."""
+        config = self._context.config
+        is_server = any(row.kind == REPLICATION for row in request.held)
+        if is_server or not config.acl.enable_token_replication:
+            return replace(
+                request, datacenter=request.datacenter or config.identity.primary_datacenter
+            )
+        return request
+
+    async def missing(self, request: c.TokenWatch, _call: Call) -> c.MissingTokens:
+        """Blocks until another set of the tokens is missing in this datacenter."""
+        held = request.held[: len(TOKEN_KINDS)]
+
+        def query() -> QueryResult[tuple[str, ...]]:
+            kinds = tuple(row.kind for row in held if not self._exists(row.secret))
+            return QueryResult(self._acl.last_change(), kinds, self._acl.changes())
+
+        return await read(
+            self._context,
+            request,
+            query,
+            lambda kinds: c.MissingTokens(kinds=kinds),
+            until_changed=True,
+        )
+
+    def _exists(self, secret: str) -> bool:
+        token = self._acl.token_by_secret(secret).value
+        return token is not None and not self._context.membership.ledger.is_revoked(token)
+
+    async def claim(self, request: c.TokenClaim, _call: Call) -> c.ClaimResult:
+        """Creates the missing tokens of the machine that has signed the request."""
+        self._check_ready()
+        machine = await self._authenticate(request)
+        held = {row.kind: row for row in request.held if row.kind in token_kinds(machine.roles)}
+        async with self._lock:
+            await self._retire(machine, request.retired)
+            rows = {
+                token.secret: row for token in held.values() if (row := self._row(machine, token))
+            }
+            await tokens.create_tokens(self._context, rows)
+        return c.ClaimResult(
+            f"{machine.datacenter}/{machine.node}",
+            {row.kind: row.accessor_id for row in rows.values()},
+            tuple(kind for kind, token in held.items() if not self._exists(token.secret)),
+        )
+
+    async def _authenticate(self, request: c.TokenClaim) -> ListedMachine:
+        sender = await compute(verify_claim, request)
+        record, name = self._context.membership.refresh(), sender.name
+        machine = record.machines.get(f"{name.datacenter}/{name.node.lower()}/{sender.key_id}")
+        if machine is None or not record.belongs(machine):
+            raise PermissionDeniedError(
+                f"the key of {name.node[:64]!r} is {'revoked' if machine else 'not listed yet'}: see"
+                " `proconsul machines list`"
+            )
+        return machine
+
+    async def _retire(self, machine: ListedMachine, hashes: tuple[str, ...]) -> None:
+        membership, now_s = self._context.membership, self._context.unix_ns() // 10**9
+        rows = filter(None, map(membership.current.tokens.get, hashes[: c.TOKENS_MAX]))
+        if valid := [row for row in rows if row.is_of(machine) and membership.ledger.is_valid(row)]:
+            await membership.commit(
+                *(Revocation(Revoked.TOKEN, row.id, now_s, "replaced") for row in valid)
+            )
+
+    def _row(self, machine: ListedMachine, held: c.HeldToken) -> ListedToken | None:
+        """Returns the row under which a secret is valid for this machine, or None if it must not be."""
+        ledger, stored = (
+            self._context.membership.ledger,
+            self._acl.token_by_secret(held.secret).value,
+        )
+        row = ledger.row_of(stored) if stored else ledger.listed(held.secret)
+        if row is None:
+            if stored or not held.is_own or not self._is_usable(held.secret):
+                return None
+            if len(ledger.rows_of(machine)) >= c.TOKENS_MAX:
+                raise DomainError(f"{machine.node} has had {c.TOKENS_MAX} tokens: enrol it again")
+            row = token_row(machine, held.kind, held.secret, str(uuid.uuid4()))
+        elif held.is_own and not row.enrolment_id and row.place == machine.place:
+            # A forced promotion may have kept the token, and lost its row.
+            row = token_row(machine, row.kind, held.secret, row.accessor_id)
+        return (
+            row if row.is_of(machine) and row.kind == held.kind and ledger.is_valid(row) else None
+        )
+
+    def _is_usable(self, secret: str) -> bool:
+        is_well_formed = is_uuid(secret) and not secret.startswith(RESERVED_PREFIX)
+        return is_well_formed and self._acl.token_by_accessor(secret).value is None
+
+    async def restore(self, request: c.LostTokens, call: Call) -> bool:
+        """Takes listed tokens back from a secondary. Returns False if none of them is valid."""
+        call.authorizer.require("acl:write")
+        if not tokens.records_deletions(self._context):
+            return False
+        async with self._lock:
+            ledger = self._context.membership.ledger
+            rows = {secret: row for secret in request.secrets if (row := ledger.restorable(secret))}
+            await tokens.create_tokens(self._context, rows)
+        return bool(rows)
+
+    def _check_ready(self) -> None:
+        context = self._context
+        if not context.config.acl.enabled:
+            raise AclDisabledError
+        if not context.config.agent_ca.enabled:
+            raise UnmanagedError(context.datacenter)
+        if not tokens.records_deletions(context):
+            raise DomainError(f"first upgrade all servers of {context.datacenter}")

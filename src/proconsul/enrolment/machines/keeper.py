@@ -1,0 +1,142 @@
+"""Keeps the tokens of an enrolled machine valid. It runs on every agent with the managed CA (ADR 20).
+
+A lost token comes back with the same secret. A deleted one is replaced by a new secret, which is on disk
+before any server sees it. A token that an operator has set instead is left alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+import uuid
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from proconsul.domain.enrolment.machines import GATEWAY, TOKEN_KINDS
+from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim, TokenWatch
+from proconsul.domain.enrolment.token_ledger import token_hash
+from proconsul.enrolment.machines import token_file
+from proconsul.enrolment.machines.token_file import OwnTokens
+from proconsul.net.tls_config import TlsContexts
+from proconsul.pki.token_claims import sign_claim
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.backoff import Backoff
+from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import LogDeduplicator
+
+log = logging.getLogger("proconsul.agent")
+
+RETRY_S_MIN, RETRY_S_MAX = 0.25, 5.0
+WAIT_NS = 120 * 10**9
+CALL_S = 15.0
+
+
+@dataclass(frozen=True, slots=True)
+class TokenUser:
+    """What the keeper needs of its agent."""
+
+    in_use: Callable[[], Mapping[str, str]]
+    """Returns the secrets by kind. The gateway's is that of its registration."""
+    replace: Callable[[str, str], Awaitable[object]]
+    """Takes a kind and its new secret."""
+    resume: Callable[[], None]
+    """Repeats what has failed for lack of a token."""
+
+
+class TokenKeeper:
+    """`run` works until it is cancelled."""
+
+    def __init__(self, tls: TlsContexts, call: RpcCaller, data_dir: Path, agent: TokenUser) -> None:
+        self._tls, self._call, self._data_dir, self._agent = tls, call, data_dir, agent
+        self._own = OwnTokens()
+        self._foreign: set[HeldToken] = set()
+        """The tokens in use that the primary did not list as this machine's."""
+        self._logged = LogDeduplicator()
+
+    async def run(self) -> None:
+        """Watches the tokens, and claims them while any is missing."""
+        self._own = await asyncio.to_thread(token_file.read, self._data_dir)
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.5, rng=random.SystemRandom())
+        index, missing = 0, False
+        while True:
+            try:
+                await self._replace_retired()
+                was_missing = missing
+                index, missing = await self._watch(index)
+                if was_missing and not missing:
+                    self._agent.resume()
+                if not missing and all(row.is_own or row in self._foreign for row in self._held()):
+                    backoff.reset()
+                    continue
+                await self._claim()
+            except (ProconsulError, OSError) as error:
+                if (
+                    missing
+                    and backoff.failures > 3
+                    and self._logged.should_log("", time.monotonic())
+                ):
+                    log.warning("cannot regain this machine's tokens: %s", str(error) or "timeout")
+            index = 0
+            await backoff.wait()
+
+    def _held(self) -> tuple[HeldToken, ...]:
+        own = self._own
+        secrets = own.secrets | {
+            kind: secret
+            for kind, secret in self._agent.in_use().items()
+            if secret and token_hash(secret) not in own.retired
+        }
+        return tuple(
+            HeldToken(kind, secrets[kind], secrets[kind] == own.secrets.get(kind))
+            for kind in TOKEN_KINDS
+            if kind in secrets
+        )
+
+    async def _watch(self, index: int) -> tuple[int, bool]:
+        """Returns the index of the ACLs, and whether a token is missing that a claim may bring back."""
+        request = TokenWatch(
+            held=tuple(row for row in self._held() if row not in self._foreign),
+            allow_stale=True,
+            min_query_index=index,
+            max_query_time_ns=WAIT_NS,
+        )
+        response = await self._call(methods.MACHINES_MISSING_TOKENS, request)
+        return response.index, bool(response.kinds)
+
+    async def _claim(self) -> None:
+        held, secrets, retired = self._held(), dict(self._own.secrets), list(self._own.retired)
+        claim = TokenClaim(held=held, retired=self._own.retired)
+        claim = sign_claim(claim, self._tls.certificate_pem, self._tls.key_pem)
+        async with asyncio.timeout(CALL_S):
+            result = await self._call(methods.MACHINES_CLAIM_TOKENS, claim)
+        for row in held:
+            if row.kind in result.accessors:
+                secrets[row.kind] = row.secret
+            elif row.kind in result.refused and secrets.get(row.kind, row.secret) == row.secret:
+                log.warning("the %s token of this machine was deleted, and is replaced", row.kind)
+                secrets[row.kind] = str(uuid.uuid4())
+                retired.append(token_hash(row.secret))
+            else:
+                self._foreign.add(row)
+        if (own := OwnTokens(secrets, tuple(retired))) != self._own:
+            await asyncio.to_thread(token_file.write, self._data_dir, own)
+            self._own = own
+        if GATEWAY in result.accessors and GATEWAY in self._outdated():
+            log.error(
+                "the gateway still has its deleted token: write the SecretID from `proconsul acl token"
+                " read -id %s` to /etc/proconsul/tokens/gateway, and run `systemctl restart"
+                " proconsul-gateway`", result.accessors[GATEWAY],
+            )  # fmt: skip
+
+    def _outdated(self) -> set[str]:
+        in_use = self._agent.in_use().items()
+        return {kind for kind, secret in in_use if token_hash(secret) in self._own.retired}
+
+    async def _replace_retired(self) -> None:
+        """The agent can change neither the gateway's file nor its running Envoy."""
+        for kind in sorted(self._outdated().intersection(self._own.secrets) - {GATEWAY}):
+            await self._agent.replace(kind, self._own.secrets[kind])

@@ -1,0 +1,40 @@
+"""The secrets that were issued to this machine, as opposed to those that an operator has set."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import msgspec
+
+from proconsul.domain.base import prepared
+from proconsul.runtime import atomic_file
+
+log = logging.getLogger("proconsul.agent")
+
+FILE = "machine-tokens.json"
+
+
+class OwnTokens(msgspec.Struct, frozen=True):
+    """The content of the file."""
+
+    secrets: dict[str, str] = {}
+    """By kind."""
+    retired: tuple[str, ...] = ()
+    """The hashes of deleted secrets, which the configuration may still have."""
+
+
+def read(data_dir: Path) -> OwnTokens:
+    """Returns no tokens if the file is missing, as on a machine of an older build, or is damaged."""
+    try:
+        return msgspec.json.decode((data_dir / FILE).read_bytes(), type=prepared(OwnTokens))
+    except FileNotFoundError:
+        pass
+    except (OSError, msgspec.DecodeError) as error:
+        log.error("cannot read %s: %s", data_dir / FILE, error)
+    return OwnTokens()
+
+
+def write(data_dir: Path, tokens: OwnTokens) -> None:
+    """Replaces the file durably. Raises `OSError`."""
+    atomic_file.write(data_dir / FILE, msgspec.json.encode(tokens).decode())

@@ -1,0 +1,41 @@
+"""Signs a machine's claim for its tokens. Repeating a claim gains nothing, since it contains the secrets."""
+
+from __future__ import annotations
+
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from msgspec import json
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.token_claims import TokenClaim
+from proconsul.pki.agent_proofs import AgentCertificate, claims_of
+from proconsul.pki.certificates import CertificateError, load_certificate, load_key, public_key_of
+
+
+def sign_claim(claim: TokenClaim, certificate: str, key: str) -> TokenClaim:
+    """Adds the certificate, and a signature by its key. Both are PEM. Raises `CertificateError`."""
+    private = load_key(key)
+    if not isinstance(private, ec.EllipticCurvePrivateKey):
+        raise CertificateError("the agent's key is not from the managed CA")
+    signature = private.sign(_signed_bytes(claim), ec.ECDSA(hashes.SHA256()))
+    return replace(claim, certificate=certificate, signature=signature.hex())
+
+
+def verify_claim(claim: TokenClaim) -> AgentCertificate:
+    """Returns what the certificate says, of which only the key is proven. Raises `CertificateError`."""
+    public = public_key_of(load_certificate(claim.certificate))
+    if not isinstance(public, ec.EllipticCurvePublicKey):
+        raise CertificateError("the certificate's key is not from the managed CA")
+    try:
+        public.verify(
+            bytes.fromhex(claim.signature), _signed_bytes(claim), ec.ECDSA(hashes.SHA256())
+        )
+    except (InvalidSignature, ValueError):
+        raise CertificateError("the claim is not signed by the key of its certificate") from None
+    return claims_of(claim.certificate)
+
+
+def _signed_bytes(claim: TokenClaim) -> bytes:
+    held = [(token.kind, token.secret, token.is_own) for token in claim.held]
+    return json.encode(("proconsul token claim 1", held, claim.retired))

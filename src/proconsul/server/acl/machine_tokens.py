@@ -1,0 +1,98 @@
+"""Keeps the membership record in step with what operators and replication do to the tokens of machines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from proconsul.acl.resolver import TokenResolver
+from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
+from proconsul.domain.enrolment.token_claims import LostTokens
+from proconsul.domain.enrolment.token_ledger import token_hash, token_row
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.membership import ListedToken, Revocation, Revoked
+from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError
+from proconsul.util.steps import batched
+
+RETURNED_MAX = 256
+"""How many tokens the primary creates in one command."""
+
+
+async def before_write(context: ServerContext, token: ACLToken, original: ACLToken | None) -> None:
+    """Lists a clone of a machine's token, or a token with such a description, so that it ends with that.
+
+    Raises `RequestError` for a token that would not resolve.
+    """
+    ledger = context.membership.ledger
+    row = ledger.listed(token.secret_id)
+    if row is None and (row := _derived_row(context, token, original)) is None:
+        return
+    if not ledger.is_valid(row):
+        raise RequestError(
+            f"This is a revoked token of the machine {row.datacenter}/{row.node}: choose another"
+            " SecretID and description"
+        )
+    if row.id not in ledger.record.tokens:
+        await context.membership.commit(row)
+
+
+def _derived_row(
+    context: ServerContext, token: ACLToken, original: ACLToken | None
+) -> ListedToken | None:
+    ledger = context.membership.ledger
+    source = (original and ledger.row_of(original)) or ledger.row_of(token)
+    if source is None or not context.config.agent_ca.enabled:
+        return None
+    if source.id not in ledger.record.tokens:
+        for machine in ledger.record.members(source.datacenter, source.node):
+            return token_row(machine, "", token.secret_id, token.accessor_id)
+    return replace(source, id=token_hash(token.secret_id), kind="", accessor_id=token.accessor_id)
+
+
+async def before_delete(context: ServerContext, token: ACLToken | None, accessor: str = "") -> None:
+    """Revokes a machine's token in the record, so that neither a restore nor the machine brings it back.
+
+    `accessor` finds the row of a token that is lost at the moment.
+    """
+    ledger = context.membership.ledger
+    lost = (row for row in ledger.record.tokens.values() if row.accessor_id == accessor.lower())
+    row = ledger.row_of(token) if token else next(lost, None)
+    if row is not None and context.config.agent_ca.enabled:
+        now_s = context.unix_ns() // 10**9
+        await context.membership.commit(row, Revocation(Revoked.TOKEN, row.id, now_s, "deleted"))
+
+
+async def return_lost(
+    context: ServerContext, listed: Iterable[ACLTokenListStub], token: str
+) -> bool:
+    """Offers the primary the valid tokens of machines that its list lacks. Returns True if it took any.
+
+    Deleting them would interrupt DNS, and might stop the gateway through which machines reach the primary.
+    """
+    ledger = context.membership.ledger
+    if not ledger.record.tokens:
+        return False
+    accessors = {row.accessor_id for row in ledger.record.tokens.values()}
+    accessors -= {row.accessor_id for row in listed}
+    stored = (context.store.acl.token_by_accessor(accessor).value for accessor in accessors)
+    secrets = [row.secret_id for row in stored if row and ledger.restorable(row.secret_id)]
+    requests = [LostTokens(token, secrets=tuple(some)) for some in batched(secrets, RETURNED_MAX)]
+    try:
+        taken = [
+            await context.call(methods.MACHINES_RETURN_TOKENS, request) for request in requests
+        ]
+    except UnknownMethodError:
+        return False
+    return any(taken)
+
+
+async def follow_record(context: ServerContext, resolver: TokenResolver) -> None:
+    """Drops this server's resolved tokens whenever the record changes, until it is cancelled."""
+    while True:
+        record = context.membership.current
+        resolver.forget_all()
+        while context.membership.current is record:
+            await context.membership.next_change(record)

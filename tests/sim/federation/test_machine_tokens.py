@@ -1,0 +1,140 @@
+"""Machines regain lost tokens by their keys, and deleted ones stay invalid."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import Service
+
+pytestmark = pytest.mark.slow
+
+
+def secrets(machine: Machine) -> dict[str, str]:
+    return json.loads((machine.data / "machine-tokens.json").read_text())["secrets"]
+
+
+def accepts(machine: Machine, *tokens: str) -> bool:
+    return all(machine.http("GET", "/v1/agent/services", token=token) for token in tokens)
+
+
+def delete(machine: Machine, secret: str) -> None:
+    machine.run(f"acl token delete -id {machine.get('/v1/acl/token/self', secret)['AccessorID']}")
+
+
+def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    s1.run("intention create web api")
+    snapshot = federation.snapshot("dc1")
+    t1, _, c2, off = dc2 = federation.add_datacenter(
+        "dc2", t1="server", gw2="gateway", c2="client", off="client"
+    )
+    issued = [secret for machine in dc2 for secret in secrets(machine).values()]
+    off.power_off()
+
+    s1.run(f"snapshot restore {snapshot}")
+    for _ in range(25):
+        assert c2.dig("t1.node.consul") == [t1.address]
+        federation.sleep(0.2)
+    assert accepts(s1, *issued)
+    assert c2.dig("s1.node.dc1.consul") == [s1.address]
+    web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
+    federation.until(lambda: s1.status() and t1.status() and web.calls(api), 30)
+    s1.run("intention create -replace -deny web api")
+    federation.until(lambda: not web.calls(api), 5)
+
+
+@pytest.mark.parametrize("has_file", [True, False])
+def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_policy(
+    federation: Federation, *, has_file: bool
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server")
+    snapshot = federation.snapshot("dc1")
+    gateway = federation.add("dc1", "gw1", "gateway")
+    issued = secrets(gateway)
+    gateway.power_off()
+    if not has_file:  # as after an upgrade
+        (gateway.data / "machine-tokens.json").unlink()
+    s1.run(f"snapshot restore {snapshot}")
+    assert not accepts(s1, issued["gateway"])
+    gateway.power_on()
+    federation.until(gateway.is_ready, 20)
+    assert secrets(gateway) == issued
+    assert gateway.dig("s1.node.consul") == [s1.address]
+
+
+def test_a_machine_regains_the_tokens_that_a_forced_promotion_has_lost(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    federation.until(lambda: s1.try_run("tls ca status"))
+    t1.power_off()
+    c1 = federation.add("dc1", "c1", "client")
+    issued = secrets(c1)
+    s1.power_off()
+    t1.power_on()
+    federation.until(lambda: federation.promote("dc2", force=True))
+    s1.power_on()
+    federation.until(lambda: accepts(t1, *issued.values()))
+    federation.until(lambda: c1.dig("t1.node.dc2.consul") == [t1.address], 10)
+
+
+def test_a_deleted_token_is_replaced_and_no_restore_brings_it_back(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    snapshot, old = federation.snapshot("dc1"), secrets(t1)
+    for secret in old.values():
+        delete(s1, secret)
+    federation.until(
+        lambda: accepts(t1, *secrets(t1).values()) and accepts(s1, *secrets(t1).values()), 20
+    )
+    assert t1.dig("t1.node.consul") == [t1.address]
+
+    remedy = re.findall(
+        r"`proconsul (acl token read -id \S+)`", "\n".join(federation.journal.lines)
+    )[-1]
+    (t1.config / "tokens/gateway").write_text(re.findall(r"SecretID: +(\S+)", s1.run(remedy))[0])
+    t1.power_off()
+    t1.power_on()
+    federation.until(t1.status)
+    s1.run(f"snapshot restore {snapshot}")
+    assert not any(accepts(s1, secret) for secret in old.values())
+    federation.until(lambda: accepts(s1, *secrets(t1).values()) and t1.status(), 30)
+    assert not any(accepts(server, secret) for secret in old.values() for server in (s1, t1))
+    assert b"revoked token" in s1.http("PUT", "/v1/acl/token", {"SecretID": old["dns"]}).body
+
+
+def test_a_token_that_an_operator_has_set_is_neither_created_nor_replaced(
+    federation: Federation,
+) -> None:
+    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    secret = s1.put("/v1/acl/token", {})["SecretID"]
+    c1.run(f"acl set-agent-token dns {secret}")
+    delete(s1, secret)
+    c1.restart()
+    federation.sleep(15)
+    assert c1.agent.tokens.dns == secret
+    assert not accepts(s1, secret)
+
+
+def test_no_restore_reopens_an_invitation(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    used, revoked = (federation.invite("dc1", f"-role client -ttl {ttl}") for ttl in ("1h", "2h"))
+    removed = federation.invite("dc2", "-ttl 3h")
+    snapshot = federation.snapshot("dc1")
+    federation.join(federation.machine("dc1", "c1", "client"), used)
+    s1.run(f"federation revoke {s1.get('/v1/operator/federation/invitations')[1]['ID']}")
+    s1.run("federation remove dc2")
+    federation.invite("dc2")
+    s1.run(f"snapshot restore {snapshot}")
+    late = federation.machine("dc1", "c2", "client")
+    assert "used up" in late.set_up(f"-join {used}").output
+    assert "was revoked" in late.set_up(f"-join {revoked}").output
+    assert (
+        "was removed" in federation.machine("dc2", "t1", "server").set_up(f"-join {removed}").output
+    )
