@@ -20,6 +20,7 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.versions import may_vote
 from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.membership.recovery import RecoveryGate
 from proconsul.federation.membership.restore import amendment
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.primary.fence import WriteFence
@@ -42,7 +43,7 @@ from proconsul.rpc.table import EndpointTable, Method, RequestT, ResponseT
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.server import departure
+from proconsul.server import departure, lost_state
 from proconsul.server.acl.source import resolver, store_source
 from proconsul.server.bootstrap import Bootstrapper, bootstrap_alone
 from proconsul.server.config import ServerConfig
@@ -157,6 +158,7 @@ class Server:
             network.connections,
             network.gossip.lan_servers,
             self._scope,
+            partial(lost_state.has_had_leader, self.context),
         )
 
         self.acl = resolver(self.context)
@@ -199,8 +201,10 @@ class Server:
             partial(amendment, self.context),
         )
         self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
+        self.recovery_gate = RecoveryGate(self.context, self.lan, self.membership_exchange)
         self.subsystems = subsystems(self)
         self._forwarder = self._make_forwarder()
+        self._forwarder.gate = self.recovery_gate.check if config.agent_ca.enabled else None
         self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
         self.conditional_reads = ConditionalReads(
             self._forwarder,

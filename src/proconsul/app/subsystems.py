@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from proconsul.compat.capabilities import Capability
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
+from proconsul.enrolment.gossip_keys import gossip_keys
 from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
 from proconsul.federation.primary.promotion.handover import catch_up
@@ -83,6 +84,8 @@ def subsystems(server: Server) -> list[Subsystem]:
         removal(context, network.gossip, server.role_exchange),
         history(context, relay, server.acl, recorder, names),
         replication(context, replicators),
+        gossip_keys(context, server.lan, server.routes),
+        server.recovery_gate.subsystem(),
         server.scheduled_snapshots.subsystem(),
         reports(
             context,

@@ -12,7 +12,7 @@ import logging
 import os
 import random
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 from msgspec import Struct, field
@@ -48,7 +48,7 @@ from proconsul.net.stream import Stream
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Labels, Metrics
-from proconsul.util.address import Address, host_port
+from proconsul.util.address import Address, host_port, parse_host_port
 from proconsul.util.clock import Rng
 
 CONCURRENT_JOINS_MAX = 8
@@ -109,6 +109,8 @@ class GossipPool:
         self._keys = KeySaver(self._scope, self._respond)
         self._newer_key_lock = asyncio.Lock()
         self.left = False
+        self.refresh_keys: Callable[[str, Address], Awaitable[bool]] | None = None
+        """Gets a member that has refused our keys. If it returns True, the join is repeated."""
 
     # --- start and stop -----------------------------------------------------------------------
 
@@ -203,9 +205,33 @@ class GossipPool:
         Targets are `host`, `host:port`, `name/host:port` or `[v6]:port`. With `ignore_old`, earlier user
         events are not delivered. Raises `JoinError` if there were targets and none could be joined.
         """
-        joined = await self._gossip_loop.run(self._join(targets, ignore_old))
+        try:
+            joined = await self._gossip_loop.run(self._join(targets, ignore_old))
+        except JoinError as error:
+            if not await self._has_refreshed_keys(error):
+                raise
+            joined = await self._gossip_loop.run(self._join(targets, ignore_old))
         await self._drain_events()
         return joined
+
+    async def _has_refreshed_keys(self, error: JoinError) -> bool:
+        for place, reason in error.failures:
+            if self.refresh_keys is not None and is_error(reason, GossipKeyError):
+                node, _, address = place.rpartition("/")
+                if await self.refresh_keys(node, parse_host_port(address)):
+                    return True
+        return False
+
+    async def replace_keys(self, keys: Sequence[bytes]) -> None:
+        """Replaces and saves all keys of an encrypted pool. The first encrypts. Raises `ConfigError`."""
+        checked = Keyring(keys[0], tuple(keys[1:]))
+
+        def replace_all(_serf: Serf, _now: float) -> None:
+            if self.keyring is not None:
+                self.keyring.replace(checked.keys)
+                self._save_keys()
+
+        await self._submit(replace_all)
 
     async def _join(self, targets: Sequence[str], ignore_old: bool) -> int:
         failures: list[tuple[str, str]] = []

@@ -7,10 +7,11 @@ new members. Call it on a worker thread before a `RaftNode` is started, because 
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import check, of_entry
-from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
+from proconsul.raft.core.types import HardState, RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import EntryNotApplied
 from proconsul.raft.loading import load
 from proconsul.wire.raft import Configuration, LogType
@@ -64,18 +65,31 @@ def recover(
                 fsm.apply(index, entry.data, entry.extensions, entry.term)
             except Exception as error:
                 raise EntryNotApplied(index, error) from error
-    sink = snapshots.create(SnapshotMeta(index, term, configuration, 1))
+    _save(snapshots, SnapshotMeta(index, term, configuration, 1), fsm.snapshot())
+    if last := store.last_index():
+        # The old changes of members must not be applied any more.
+        store.write([RaftOutput(1, delete_to=last)])
+    return index
+
+
+def seed(
+    store: RaftStore, snapshots: FileSnapshotStore, meta: SnapshotMeta, state: Iterable[bytes]
+) -> None:
+    """Gives a server without state its first snapshot, and the members in `meta`. Raises `RaftError`."""
+    check(meta.configuration)
+    store.write([RaftOutput(1, hard_state=HardState(meta.term))])
+    _save(snapshots, meta, state)
+
+
+def _save(snapshots: FileSnapshotStore, meta: SnapshotMeta, state: Iterable[bytes]) -> None:
+    sink = snapshots.create(meta)
     try:
-        for chunk in fsm.snapshot():
+        for chunk in state:
             sink.write(chunk)
         snapshots.reap(sink.commit())
     except BaseException:
         sink.abort()
         raise
-    if last := store.last_index():
-        # The old changes of members must not be applied any more.
-        store.write([RaftOutput(1, delete_to=last)])
-    return index
 
 
 def _indexes_after_snapshot(raft_log: Log) -> range:

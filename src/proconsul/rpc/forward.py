@@ -147,6 +147,8 @@ class Forwarder:
         """
         self._check_write, self._accessor = check_write, accessor
         self.interceptor: Interceptor | None = None
+        self.gate: Callable[[Method | None, PeerInfo | None], None] | None = None
+        """Raises if a call must be refused. The peer is None for a call of this process."""
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config, self._server, self._table = config, server, table
         self.primary_datacenter = config.primary_datacenter
@@ -198,6 +200,8 @@ class Forwarder:
         """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
         endpoint = self._table.find(name)
+        if self.gate is not None:
+            self.gate(endpoint.method, peer)
         self._server.request_limits.admit(endpoint.method, peer.address)
         respond = partial(self._respond, endpoint, peer)
         if self.interceptor is not None:
@@ -325,6 +329,8 @@ class Forwarder:
         self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
     ) -> Coroutine[Any, Any, Any]:
         """Answers on this server, with the permissions of the request's token."""
+        if self.gate is not None and source is None:
+            self.gate(endpoint.method, None)
         if not endpoint.needs_token or (
             endpoint.resolves is not None and not endpoint.resolves(request)
         ):

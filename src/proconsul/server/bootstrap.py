@@ -106,7 +106,9 @@ class Bootstrapper:
         pool: ConnectionPool,
         servers: Callable[[], list[ServerMeta] | None],
         scope: TaskScope,
+        has_had_leader: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._has_had_leader = has_had_leader
         self._identity, self._expect = identity, expect
         self._raft, self._pool, self._servers = raft, pool, servers
         self._scope = scope
@@ -144,7 +146,12 @@ class Bootstrapper:
                 )
                 self.waiting = False
                 return
-        if self.waiting and not self._raft.has_state:
+        if self._has_had_leader() and not self._raft.has_state:
+            log.error(
+                "not beginning a new cluster, because %s had one before. If no server has its state, stop"
+                " one and run `proconsul setup -from-snapshot` there", datacenter,
+            )  # fmt: skip
+        elif self.waiting and not self._raft.has_state:
             self.waiting = False
             log.info("Found expected number of peers, attempting bootstrap: peers=%d", len(servers))
             try:

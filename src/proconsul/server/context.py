@@ -136,6 +136,11 @@ class ServerContext:
         return self._raft.is_leader
 
     @property
+    def is_empty(self) -> bool:
+        """True if this server leads a primary that has lost its state."""
+        return self._readiness.is_empty
+
+    @property
     def is_stopping(self) -> bool:
         """True once the server has begun to stop its tasks. `spawn` raises `RuntimeError` from then on."""
         return self._scope.closed

@@ -16,6 +16,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import TaskScope
+from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
 from proconsul.server.members import MemberReconciler
 from proconsul.server.readiness import Readiness
@@ -57,6 +58,10 @@ class LeaderRoutines:
         except ProconsulError as error:
             log.warning("failed to broadcast new leader event: %s", error)
         await self._prepare()
+        if self._readiness.is_empty:
+            log.error("%s", lost_state.explain(self._context.datacenter))
+            self.establish(established=True)
+            await asyncio.Future()  # a restore or a promotion starts the routines again
         is_primary = self._context.config.identity.is_primary
         async with TaskScope("leader") as scope:
             for subsystem in self._subsystems:
@@ -83,12 +88,14 @@ class LeaderRoutines:
                 with timed(self._context.metrics, "consul.leader.barrier"):
                     await self._raft.barrier(asyncio.get_running_loop().time() + BARRIER_S)
                 self._context.membership.refresh()  # a promotion in the log replaces these routines
+                is_empty = await lost_state.is_empty_primary(self._context)
                 if self.is_over:
                     await asyncio.Future()  # the cancellation is pending
+                self._readiness.is_empty = is_empty
                 self._readiness.became_whole()
                 for subsystem in self._subsystems:
-                    if subsystem.prepare is not None:
-                        await subsystem.prepare()
+                    if prepare := subsystem.prepare_restore if is_empty else subsystem.prepare:
+                        await prepare()
             except (ProconsulError, TimeoutError) as error:
                 log.error("failed to establish leadership: %s", error)
                 await self._give_up_leadership()

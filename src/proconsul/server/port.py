@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 
+from proconsul.domain.errors import NoLeaderError
 from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import RaftNode
@@ -72,7 +73,7 @@ class ServerPort:
             on_grpc=self._serve_grpc,
             on_membership=on_membership,
             on_raft=raft.serve,
-            on_snapshot=snapshots.serve,
+            on_snapshot=partial(self._serve_snapshot, snapshots),
             on_wan_packet=tunnel.ingest_packets if tunnel else _refuse,
             on_wan_stream=tunnel.ingest_stream if tunnel else _refuse,
             on_insecure_rpc=self._serve_insecure_rpc,
@@ -115,7 +116,22 @@ class ServerPort:
             serve_batches=self._batches.serve,
         ).serve()
 
+    def _passes_gate(self, stream: PushStream) -> bool:
+        try:
+            if self._forwarder.gate is not None:
+                self._forwarder.gate(None, stream.peer)
+        except NoLeaderError:
+            stream.abort()
+            return False
+        return True
+
+    async def _serve_snapshot(self, snapshots: Snapshots, stream: PushStream) -> None:
+        if self._passes_gate(stream):
+            await snapshots.serve(stream)
+
     async def _serve_grpc(self, slot: StreamSlot, stream: PushStream) -> None:
+        if not self._passes_gate(stream):
+            return
         # Only later versions of Consul use gRPC, so most servers never load it.
         module = await load("proconsul.server.grpc.services")
         await module.GrpcServices(*self._grpc_parts).serve(stream, self._listener.shared, slot)

@@ -28,6 +28,8 @@ class Readiness:
         """True if this server leads and has applied all earlier writes."""
         self.is_established = False
         """True if this server leads and runs all leader routines. `consistent` reads need that."""
+        self.is_empty = False
+        """True if this server leads a primary that has lost its state. It then serves only a restore."""
         self.established = Signal()
         """Fires when `is_established` changes."""
         self._heard_from_leader = False
@@ -45,7 +47,7 @@ class Readiness:
 
     def lead_no_more(self) -> None:
         """Notes that this server does not lead any more."""
-        self.is_whole = False
+        self.is_whole = self.is_empty = False
         self.establish(established=False)
 
     def establish(self, *, established: bool) -> None:

@@ -33,6 +33,8 @@ class Subsystem(Struct, frozen=True):
     """Further leader routines, while it is a secondary."""
     before_consul_joins: Callable[[ServerMeta], Awaitable[None]] | None = None
     """Converts the state to the form that this server of Consul expects, before it is added to Raft."""
+    prepare_restore: Work | None = None
+    """Runs instead of `prepare` and of all routines in a primary that has lost its state."""
 
     def routines(self, *, is_primary: bool) -> dict[str, Work]:
         """Returns all routines of a leader. After a promotion, it runs `prepare` and starts them again."""

@@ -50,6 +50,7 @@ ELSEWHERE = {
     "ACL.Bootstrap",
     "AutoConfig.Enrol",
     "AutoConfig.Request",
+    "Enrolment.GossipKeys",
     "Enrolment.Roots",
     "Enrolment.Site",
     "Invitation.Create",

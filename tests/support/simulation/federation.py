@@ -20,12 +20,14 @@ import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import count, product
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 from proconsul.util.address import Address
+from tests.support.simulation.commands import Result
 from tests.support.simulation.journal import Journal
 from tests.support.simulation.kernel import START_S
 from tests.support.simulation.machine import Machine
@@ -159,7 +161,7 @@ class Federation:
         return machine
 
     def found(self, machine: Machine, options: str = "") -> None:
-        """Sets up the first server of the primary. `options` may be `-from-snapshot FILE`."""
+        """Sets up the first server of the primary."""
         result = machine.set_up(options)
         assert result, result.output
         self.token = (machine.config / "tokens/management").read_text().strip()
@@ -192,6 +194,50 @@ class Federation:
         path = self.directory / f"{datacenter}-{next(self._serials)}.snap"
         self.server(datacenter).run(f"snapshot save {path}")
         return path
+
+    def rebuild(self, server: Machine, snapshot: Path, options: str = "") -> str:
+        """Sets a server up from a snapshot, and does what a refusal says. Returns the last output."""
+        options = f"-from-snapshot {snapshot} {options}"
+        result = server.set_up(options)
+        if not result and "proconsul federation invite" in result.output:
+            server.stop("agent", "gateway")
+            if self.primary == server.datacenter:
+                (other,) = re.findall(r"promote -force (\S+)`", result.output)
+                self.until(lambda: self.promote(other, force=True))
+            roles = "".join(f" -role {role}" for role in server.roles)
+            result = self._enrol_again(
+                server, f"{options} -join {self.invite(server.datacenter, roles)}"
+            )
+        assert result, result.output
+        return result.output
+
+    def recover(self, datacenter: str, snapshot: Path) -> None:
+        """Follows docs/how-to/runbooks/lost-datacenter.md. It may have to promote another datacenter."""
+        for server in self.servers(datacenter):
+            server.stop("agent")
+        first = max(
+            self.servers(datacenter), key=lambda server: (bool(server.units), server.is_gateway)
+        )
+        self.rebuild(first, snapshot)
+        for machine in self.of(datacenter):
+            machine.power_on()
+        self.until(lambda: first.get("/v1/status/leader"))
+        for machine in sorted(self.of(datacenter), key=lambda machine: not machine.is_gateway):
+            if not machine.units:
+                roles = "".join(f" -role {role}" for role in machine.roles)
+                line = self.until(partial(self.invite, datacenter, roles))
+                result = self._enrol_again(machine, f"-join {line}")
+                assert result, result.output
+
+    def _enrol_again(self, machine: Machine, options: str) -> Result:
+        """Sets a machine up under the name of a lost one, and releases that name if a refusal says how."""
+        result = machine.set_up(options)
+        if not result and (
+            remedy := re.search(r"`proconsul (machines revoke [^`]*)`", result.output)
+        ):
+            self.server().run(remedy[1])
+            result = machine.set_up(options)
+        return result
 
     def close(self) -> None:
         """Ends all processes. Crashed ones leave open files and unfinished coroutines, which is no error."""

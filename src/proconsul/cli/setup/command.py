@@ -26,8 +26,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     string_flag(
         "from-snapshot",
-        "FILE or s3://BUCKET/KEY. Takes the CA and the tokens from a snapshot, so that it can be"
-        " restored here after all servers of the federation were lost.",
+        "FILE or s3://BUCKET/KEY. Makes this machine the first server of a datacenter whose servers"
+        " have all lost their state, with the state of that snapshot.",
     ),
     string_flag("node", "Name of this machine. Default: its host name."),
     string_flag(
@@ -43,7 +43,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     strings_flag(
         "via",
         "HOST:PORT of a server (8300) or of a primary's gateway, to try besides those in the"
-        " invitation. May be repeated.",
+        " invitation. With -from-snapshot, DATACENTER=HOST:PORT of a surviving gateway. May be repeated.",
     ),
     string_flag(
         "dir",
@@ -63,7 +63,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     bool_flag(
         "force",
         "With -server, replace configuration and unit files that differ, but no keys, tokens or"
-        " certificates. With -join, keep a server's data although the invitation has another CA.",
+        " certificates. With -join, keep a server's data although the invitation has another CA."
+        " With -from-snapshot, go on although no other datacenter accepts this server.",
     ),
 )
 def run(parsed: Parsed) -> None:
@@ -79,6 +80,10 @@ def run(parsed: Parsed) -> None:
 
     $ proconsul setup -join - -role server
     $ proconsul setup -join @invitation.txt -role gateway -wan-address 192.0.2.5
+
+    On one server of a datacenter whose servers have all lost their state:
+
+    $ proconsul setup -from-snapshot backup.snap
 
     Without root and systemd, it writes into one directory and prints what to run:
 
@@ -132,11 +137,9 @@ def _check_flags(parsed: Parsed) -> None:
                 f"-{min(wrong)} sets this machine up, but -{min(for_others)} writes files for others:"
                 " leave one of them out"
             )
-    elif "join" in given and "from-snapshot" in given:
-        raise CommandError(
-            "-from-snapshot is only for the primary's first server: leave it or -join out"
-        )
-    elif "join" not in given and (wrong := given.keys() & {"via", "force"}):
+    elif not given.keys() & {"join", "from-snapshot"} and (
+        wrong := given.keys() & {"via", "force"}
+    ):
         raise CommandError(
             f"-{min(wrong)} has no effect on a first server: add -join, or leave it out"
         )

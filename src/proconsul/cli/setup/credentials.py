@@ -39,7 +39,9 @@ class Credentials:
     write_certificate: Callable[[Path], object]
     """Takes the data directory."""
     management_token: str = ""
-    """For a federation's first server. If it is empty, a new one is made."""
+    """Only for the first server of a primary."""
+    is_new_machine: bool = True
+    """False if it has kept its key, and with that the tokens in its data directory."""
 
 
 def new_gossip_key() -> str:
@@ -59,6 +61,7 @@ def create(plan: Plan) -> Credentials:
         gossip_keys=[new_gossip_key()],
         tokens={kind: new_token() for kind in token_kinds(plan.roles)},
         write_certificate=partial(tls_files.create_first, name=name, roles=plan.roles),
+        management_token=new_token(),
     )
 
 

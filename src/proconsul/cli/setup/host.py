@@ -11,7 +11,7 @@ import stat
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from proconsul.cli.errors import CommandError, os_reason
@@ -162,6 +162,11 @@ def as_service_user() -> Iterator[None]:
     finally:
         os.seteuid(0)
         os.setegid(group)
+
+
+def as_owner(directory: Path | None) -> AbstractContextManager[None]:
+    """Acts as the owner of the data directory: the service's user, unless `-dir` names a directory."""
+    return nullcontext() if directory else as_service_user()
 
 
 def run(*command: str) -> str:

@@ -36,7 +36,9 @@ class Plan:
     directory: Path | None
     """None for a service of the system."""
     snapshot: str = ""
-    """The file or S3 URL from which a first server takes its CA and tokens."""
+    """The file or S3 URL with the state of a datacenter that has lost its own."""
+    via_datacenters: tuple[str, ...] = ()
+    """The datacenters that `-via` names, because the snapshot may not know them."""
 
     @property
     def config(self) -> Path:
@@ -71,6 +73,8 @@ def make_plan(parsed: Parsed) -> Plan:
             f"The invitation is for {datacenter}: leave -datacenter out, or use another one"
         )
     roles = _roles(parsed["role"], invitation)
+    if parsed["from-snapshot"] and SERVER not in roles:
+        raise CommandError("Only a server has state: add -role server, or leave -from-snapshot out")
     if parsed["wan-address"] and GATEWAY not in roles:
         raise CommandError("Only a gateway has a -wan-address: add -role gateway, or leave it out")
     wan_address = _remote_address("-wan-address", parsed["wan-address"] or address)
@@ -80,9 +84,10 @@ def make_plan(parsed: Parsed) -> Plan:
         roles,
         wan_address if GATEWAY in roles else None,
         invitation,
-        tuple(_remote_address("-via", text) for text in parsed["via"]),
+        tuple(_remote_address("-via", text.rpartition("=")[2]) for text in parsed["via"]),
         Path(parsed["dir"]).absolute() if parsed["dir"] else None,
         parsed["from-snapshot"],
+        tuple(text.partition("=")[0] for text in parsed["via"] if "=" in text),
     )
 
 

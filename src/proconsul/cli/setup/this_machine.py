@@ -1,7 +1,7 @@
 """`setup` and `setup -join`: checks this machine, obtains its credentials, writes its files and starts it.
 
 `agent.hcl` is written last, and its first line records the options. Until then, a repeated run writes
-everything again. Afterwards it only starts the services.
+everything again. Afterwards it only starts the services. Only the state of `-from-snapshot` follows it.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import shlex
 import tempfile
-from contextlib import nullcontext
 from pathlib import Path
 
 from proconsul.agent import tokens as agent_tokens
@@ -58,9 +57,9 @@ def set_up(parsed: Parsed) -> None:
             (plan.config / FIRST_START_FILE).unlink(missing_ok=True)
     if plan.snapshot:
         out(
-            "\nThe server has the CA and the tokens of the snapshot. Now restore the data:\n\n"
-            f"    export CONSUL_HTTP_TOKEN=$(cat {shlex.quote(str(plan.config / MANAGEMENT_TOKEN_FILE))})\n"
-            f"    proconsul snapshot restore {shlex.quote(plan.snapshot)}"
+            f"\n{plan.machine.name} has the state of the snapshot. Start the other machines of"
+            f" {plan.datacenter}, invite\nthose that have lost their files, and check the result with"
+            " `proconsul federation status`."
         )
     elif plan.invitation is None and (token := plan.config / MANAGEMENT_TOKEN_FILE).exists():
         out(
@@ -75,7 +74,7 @@ def _stamp(plan: Plan) -> str:
     line = plan.invitation
     origin = f"invitation {hash_secret(line.secret)[:ID_CHARS]}" if line else "first server"
     if plan.snapshot:
-        origin += " from a snapshot"
+        origin += f" from the snapshot {json.dumps(plan.snapshot)}"
     return f"{_STAMP}{plan.identity_flags()} {plan.address_flags()} ({origin})"
 
 
@@ -89,28 +88,47 @@ def _read(path: Path) -> str:
 
 
 def _is_written(plan: Plan) -> bool:
-    return _saved_stamp(plan) == _stamp(plan) and (plan.data / defaults.AGENT_CERT_FILE).exists()
+    has_files = (
+        _saved_stamp(plan) == _stamp(plan) and (plan.data / defaults.AGENT_CERT_FILE).exists()
+    )
+    return has_files and (not plan.snapshot or _has_raft_state(plan))
+
+
+def _has_raft_state(plan: Plan) -> bool:
+    from proconsul.cli.setup.saved_state import has_raft_state
+
+    if not (plan.data / "raft").exists():
+        return False
+    with host.as_owner(plan.directory):
+        return has_raft_state(plan.data)
 
 
 def _check_former_agent(plan: Plan, *, force: bool) -> None:
-    """Raises `CommandError` unless the machine is new, or an invitation enrols the same agent again."""
+    """Raises `CommandError` unless the machine is new, or the same agent is invited or rebuilt."""
+    if plan.snapshot and _has_raft_state(plan):
+        raise CommandError(
+            f"This server has state. If {plan.datacenter} has a leader, use `proconsul snapshot restore`."
+            f" Otherwise stop all its servers, and move {plan.data / 'raft'} away on each"
+        )
     has_state = (plan.data / "raft").exists()
     if not (has_state or (plan.config / AGENT_FILE).exists() or (plan.data / "node-id").exists()):
         return
     anew = f"To start anew, stop the agent and move {plan.config} and {plan.data} away"
     if not (saved := _saved_stamp(plan)):
         raise CommandError(f"This machine has an agent that was set up in another way. {anew}")
-    if saved == _stamp(plan):
+    if saved == _stamp(plan) and not plan.snapshot:
         raise CommandError(
             f"This machine was set up before, but has lost its certificate in {plan.data}. Bring it back"
-            f" into {plan.datacenter} with -join and a new invitation. {anew}"
+            f" into {plan.datacenter} with -join and a new invitation, or with -from-snapshot if no"
+            f" server has its state. {anew}"
         )
-    if not plan.invitation or not saved.startswith(f"{_STAMP}{plan.identity_flags()} -address "):
+    is_same = saved.startswith(f"{_STAMP}{plan.identity_flags()} -address ")
+    if not (is_same and (plan.invitation or plan.snapshot)):
         raise CommandError(
             f"This machine was set up with other options: {saved.removeprefix(_STAMP)}. Repeat those,"
             f" or edit its files. {anew}"
         )
-    if has_state and not force and not _knows_the_ca(plan):
+    if has_state and not (force or plan.snapshot) and not _knows_the_ca(plan):
         raise CommandError(
             f"The invitation has another CA than this server, so {plan.data} may hold the state of another"
             f" cluster. {anew}. If the server only missed a rotation of the CA, add -force"
@@ -128,10 +146,12 @@ def _install(plan: Plan, parsed: Parsed) -> None:
         host.check_private(plan.data)
     preview = _preview_config(plan)
     _check_can_run(plan, preview)
+    rebuild = None
     if plan.snapshot:
-        from proconsul.cli.setup.from_snapshot import recover
+        from proconsul.cli.setup.from_snapshot import Rebuild
 
-        obtained = recover(plan, parsed)
+        rebuild = Rebuild(plan, parsed, preview)
+        obtained = rebuild.prepare()
     elif plan.invitation is None:
         obtained = credentials.create(plan)
     else:
@@ -140,9 +160,12 @@ def _install(plan: Plan, parsed: Parsed) -> None:
     if plan.directory is None:
         host.create_users(has_gateway=GATEWAY in plan.roles)
         services.write_units(plan, preview)
-    with nullcontext() if plan.directory else host.as_service_user():
+    with host.as_owner(plan.directory):
         _write_data(plan, obtained)
     _write_config(plan, obtained)
+    if rebuild is not None:
+        with host.as_owner(plan.directory):
+            rebuild.write_state()
     out(
         f"==> Set up {plan.machine.name} ({plan.machine.address}) as a {' and '.join(plan.roles)} of"
         f" {plan.datacenter}, in {plan.config} and {plan.data}"
@@ -197,7 +220,9 @@ def _check_can_run(plan: Plan, config: AgentConfig) -> None:
 
 def _write_data(plan: Plan, obtained: Credentials) -> None:
     # Files of an earlier enrolment would override the new credentials.
-    stale = [defaults.BOOTSTRAP_ONCE_FILE, agent_tokens.FILE]
+    stale = [defaults.BOOTSTRAP_ONCE_FILE]
+    if obtained.is_new_machine:
+        stale.append(agent_tokens.FILE)
     if not _knows_the_ca(plan):
         stale += [tls_files.FIRST_CA_FILE, tls_files.TRUST_FILE]
     for name in stale:
@@ -217,9 +242,9 @@ def _write_config(plan: Plan, obtained: Credentials) -> None:
 
     (plan.config / "tokens").mkdir(exist_ok=True)
     (plan.config / "tokens").chmod(plan.config.stat().st_mode)
-    if plan.invitation is None:
-        management = obtained.management_token or new_token()
+    if management := obtained.management_token:
         atomic_file.write(plan.config / MANAGEMENT_TOKEN_FILE, management + "\n")
+    if management and not plan.snapshot:
         write_for_service(FIRST_START_FILE, texts.first_start_config(management, obtained.tokens))
     else:
         (plan.config / FIRST_START_FILE).unlink(missing_ok=True)

@@ -35,12 +35,13 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
     if not (store.metadata.has_records() or context.config.agent_ca.enabled):
         return None  # a server of Consul is in Raft, and the roles stay in memory
     ca = store.metadata.get(AGENT_CA).value
-    return partial(_commands, Membership.decode(rows), ca, federation_fingerprint(store))
+    return partial(merging_commands, Membership.decode(rows), ca, federation_fingerprint(store))
 
 
-def _commands(
+def merging_commands(
     record: Membership, ca: AgentCaState | None, fingerprint: Fingerprint, restored: Store
 ) -> Iterator[bytes]:
+    """Yields the commands that merge the record and the CA of the federation `fingerprint` into a state."""
     stored = restored.metadata.with_prefix(KEY_PREFIXES)
     their_record, their_ca = Membership.decode(stored), restored.metadata.get(AGENT_CA).value
     roots = {*record.trust.roots, *(ca.trust.roots if ca else ())}
@@ -58,15 +59,20 @@ def _commands(
             "the snapshot is of another federation, so its machines and its CA are left out"
         )
     rows = dict.fromkeys(stored, "") | record.encode() | {AGENT_CA.key(): AGENT_CA.encode(ca)}
+    yield from metadata_commands(rows, restored)
+    for state in newer_states(record, restored, with_missing=True):
+        yield _state_command(f.FEDERATION_UPSERT, state)
+    for name in sorted(record.roles.removed):
+        yield _state_command(f.FEDERATION_DELETE, f.FederationState(name))
+
+
+def metadata_commands(rows: dict[str, str], restored: Store) -> Iterator[bytes]:
+    """Yields the commands that write rows of the system metadata. An empty value deletes its row."""
     for key, value in rows.items():
         if restored.metadata.row(key).value != value:
             entry = SystemMetadataEntry(key, value)
             request = SystemMetadataRequest(op=UPSERT if value else DELETE, entry=entry)
             yield encode_command(MessageType.SYSTEM_METADATA, request)
-    for state in newer_states(record, restored, with_missing=True):
-        yield _state_command(f.FEDERATION_UPSERT, state)
-    for name in sorted(record.roles.removed):
-        yield _state_command(f.FEDERATION_DELETE, f.FederationState(name))
 
 
 def _state_command(operation: str, state: f.FederationState) -> bytes:

@@ -10,6 +10,7 @@ from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.held_certificates import Census
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
 
@@ -28,6 +29,8 @@ AUTO_ENCRYPT_SIGN = write("AutoEncrypt.Sign", ca.CASignRequest, ca.SignedRespons
     owner=Owner.DATACENTER, access=Access.INSECURE)
 
 ENROLMENT_ROOTS = Method("Enrolment.Roots", Empty, str, Routing.HERE, access=Access.ENROLMENT)
+# It is a write so that it is audited.
+ENROLMENT_GOSSIP_KEYS = write("Enrolment.GossipKeys", Empty, GossipKeys, Routing.HERE, owner=Owner.DATACENTER)
 ENROLMENT_SITE = Method("Enrolment.Site", en.SiteRequest, en.Site)
 
 INVITATION_CREATE = write("Invitation.Create", inv.InviteRequest, inv.InviteResponse, Routing.PRIMARY,

@@ -50,6 +50,7 @@ def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem
     return Subsystem(
         endpoints(system),
         partial(leader.initialize, system),
+        prepare_restore=partial(leader.allow_restore, system),
         primary_routines=leader.leader_routines(system, is_primary=True),
         secondary_routines=leader.leader_routines(system, is_primary=False),
         loops={

@@ -62,6 +62,12 @@ async def initialize(system: AclSystem) -> None:
     await _inherit_bootstrap(system)
 
 
+async def allow_restore(system: AclSystem) -> None:
+    """Writes only what a management token needs. The anonymous token would mark a new ACL system."""
+    await _ensure_policy(system)
+    await _ensure_master(system)
+
+
 def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
     """The loops of the leader in the primary or in a secondary, by their names."""
     loops: dict[str, Work] = {}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hmac
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from proconsul.acl.remote_rows import Environment
@@ -17,6 +18,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.system_metadata import SERVER_TOKEN
+from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
 from proconsul.server.stall import StallMonitor
 from proconsul.settings.acl import AclSettings
@@ -38,8 +40,10 @@ class StoreSource:
         is_primary: bool,
         stall: StallMonitor | None = None,
         is_revoked: Callable[[ACLToken], bool] = lambda _: False,
+        on_unknown: Callable[[], None] = lambda: None,
     ) -> None:
-        self._is_revoked = is_revoked
+        """`on_unknown()` may raise a better explanation for a missing token."""
+        self._is_revoked, self._on_unknown = is_revoked, on_unknown
         self._store, self._is_primary, self._unix_ns = store, is_primary, unix_ns
         self._stall = stall
         self._has_tokens = is_primary or settings.enable_token_replication
@@ -60,6 +64,7 @@ class StoreSource:
             return False, None
         if token is not None and not token.is_expired(self._unix_ns()):
             return True, token
+        self._on_unknown()
         return self._is_filled(TOKENS), None
 
     def policy(self, policy_id: str) -> tuple[bool, ACLPolicy | None]:
@@ -96,6 +101,7 @@ def store_source(context: ServerContext) -> StoreSource:
         context.unix_ns,
         is_primary=is_primary,
         stall=context.stall,
+        on_unknown=partial(lost_state.refuse_if_empty, context),
         is_revoked=lambda token: context.membership.ledger.is_revoked(token),  # noqa: PLW0108 - it is replaced
     )
 

@@ -29,7 +29,7 @@ NOT_SHARED = {
     "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal",
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew", "AgentCA.Revoke",
-    "AgentCA.SignIntermediate",
+    "AgentCA.SignIntermediate", "Enrolment.GossipKeys",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
     # The handover itself needs these.

@@ -1,0 +1,125 @@
+"""The state in a snapshot: what it says about the lost datacenter, and how a server gets it."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Iterable
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from proconsul.cli.errors import CommandError
+from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
+from proconsul.domain.catalog.types import SERF_CHECK_ID, Node
+from proconsul.domain.enrolment.agent_ca import AGENT_CA
+from proconsul.domain.errors import RestoreError
+from proconsul.domain.federation import states
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.federation.states.recorded import recorded_state
+from proconsul.raft import recovery
+from proconsul.raft.core.types import SnapshotMeta
+from proconsul.raft.snapshot_archive import read_archive
+from proconsul.raft.snapshots import FileSnapshotStore
+from proconsul.raft.store import LmdbStore
+from proconsul.runtime.atomic_file import sync_directory
+from proconsul.state.errors import StateError
+from proconsul.state.fsm import Fsm
+from proconsul.state.table import TOKENS
+from proconsul.util.address import Address, parse_host_port
+from proconsul.wire.raft import Configuration, RaftPeer
+
+_STAGED = "raft.new"
+
+
+class SavedState:
+    """A snapshot in memory. Its methods block, and raise `CommandError`, `ProconsulError` and `OSError`."""
+
+    def __init__(self, archive: BinaryIO) -> None:
+        self._fsm = Fsm()
+        with tempfile.TemporaryFile() as state:
+            self._meta = read_archive(archive, state)
+            state.seek(0)
+            self._fsm.restore(iter(partial(state.read, 1 << 20), b""))
+        self.store = self._fsm.store
+        if (ca := self.store.metadata.get(AGENT_CA).value) is None:
+            raise CommandError(
+                "The snapshot has no CA for agents: start a server with your own certificates, and run"
+                " `proconsul snapshot restore`"
+            )
+        self.ca = ca
+        stored = Membership.decode(self.store.metadata.with_prefix(KEY_PREFIXES))
+        self.record = stored.merged(Membership.of(ca.trust))
+
+    def agents(self) -> list[Node]:
+        """Returns the nodes of the catalog that ran an agent."""
+        catalog = self.store.catalog
+        return list(filter(None, map(catalog.node_row, catalog.nodes_with_check(SERF_CHECK_ID))))
+
+    def datacenter(self) -> str:
+        """Returns the datacenter in which the snapshot was taken; "" if it does not say."""
+        own = {signer.key_id for signer in self.ca.signers}
+        names = [known.datacenter for known in self.ca.trust.signers if known.key_id in own]
+        return next(filter(None, (*names, *(node.datacenter for node in self.agents()))), "")
+
+    def primary(self, record: Membership) -> str:
+        """Returns the primary according to `record`. Without a promotion, it holds the key of the root."""
+        trust = record.merged(self.record).trust
+        founders = (row.datacenter for row in trust.signers if row.key_id == trust.roots[-1].key_id)
+        return record.roles.latest.primary or next(founders, self.datacenter())
+
+    def servers(self) -> list[Address]:
+        """Returns the RPC addresses of the lost servers."""
+        return [parse_host_port(peer.address) for peer in self._meta.configuration.servers]
+
+    def datacenters(self, record: Membership) -> set[str]:
+        """Returns all that the snapshot or `record` knows, except for removed ones."""
+        known = {state.datacenter for state in self.store.federation.all().value}
+        return known.union(record.datacenters) - record.roles.removed
+
+    def gateways(self, record: Membership, datacenter: str, *, wan: bool) -> tuple[Address, ...]:
+        """Returns the last known addresses of a datacenter's gateways, healthy or not."""
+        state = recorded_state(record, datacenter) or self.store.federation.get(datacenter).value
+        return states.addresses(states.exposed(state.mesh_gateways or ()), wan=wan) if state else ()
+
+    def management_token(self) -> str:
+        """Returns the secret of the oldest permanent, global management token, or ""."""
+        for token in sorted(
+            TOKENS.rows(self.store.tables).values(), key=lambda row: row.create_index
+        ):
+            manages = any(link.id == POLICY_MANAGEMENT_ID for link in token.policies or ())
+            if manages and not token.local and token.expires_ns is None:
+                return token.secret_id
+        return ""
+
+    def apply(self, commands: Iterable[bytes]) -> None:
+        """Changes the state by encoded commands of the log."""
+        for command in commands:
+            if isinstance(result := self._fsm.apply(self._meta.index + 1, command), StateError):
+                raise RestoreError(f"failed to restore snapshot: {result}")
+
+    def install(self, data_dir: Path, server: RaftPeer) -> None:
+        """Makes it the state of a cluster with only this server. Raft's directory appears atomically."""
+        staged, final = data_dir / _STAGED, data_dir / "raft"
+        for path in (staged, final):
+            if path.exists():
+                shutil.rmtree(path)
+        meta = SnapshotMeta(self._meta.index + 1, self._meta.term, Configuration((server,)), 1)
+        with closing(LmdbStore(staged)) as log:
+            recovery.seed(log, FileSnapshotStore(staged), meta, self._fsm.snapshot())
+        staged.rename(final)
+        sync_directory(data_dir)
+
+
+def has_raft_state(data_dir: Path) -> bool:
+    """Returns False if Raft's directory is missing, or is that of a server that has only waited.
+
+    Raises `StoreError` if it is damaged or in use.
+    """
+    if not (directory := data_dir / "raft").exists():
+        return False
+    if any(directory.glob("snapshots/*/meta.json")):
+        return True
+    with closing(LmdbStore(directory)) as log:
+        return recovery.has_state(log, FileSnapshotStore(directory))

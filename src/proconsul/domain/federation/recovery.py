@@ -1,0 +1,38 @@
+"""The records with which a datacenter finds its survivors after it was set up from a snapshot (ADR 40)."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from typing_extensions import override
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.system_metadata import Record
+
+
+class Recovery(Struct, frozen=True):
+    """What `setup -from-snapshot` has left to the servers. The leader deletes it when nothing is left."""
+
+    awaited: tuple[str, ...]
+    """The datacenters whose copy of the membership record has not been merged yet."""
+    missing: dict[str, str]
+    """By node: the last address of each agent that gossip has not found yet."""
+    started_ns: int
+
+
+class GossipKeys(GoStruct, frozen=True):
+    """A keyring. It is secret, and therefore not a part of the membership record."""
+
+    keys: tuple[str, ...] = ()
+    """In base64. The first one encrypts."""
+    since_ns: int = 0
+    """When the first key was put into use; 0 if it was made up for lack of a known one."""
+    is_current: bool = False
+    """In a response: True if the server gossips with its leader."""
+
+    @override
+    def __repr__(self) -> str:
+        return f"GossipKeys(since_ns={self.since_ns})"
+
+
+RECOVERY = Record("recovery", Recovery)
+GOSSIP_KEYS = Record("gossip-keys", GossipKeys)

@@ -1,0 +1,96 @@
+"""Brings a listed machine back into gossip when its servers were replaced, or have other keys (ADR 40).
+
+The keys travel over mutual TLS. An agent takes those of its leader, and a leader takes those of another
+datacenter if they are newer, so all keyrings converge.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from base64 import b64decode
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from proconsul.domain.base import decode, encode
+from proconsul.domain.federation.recovery import GossipKeys
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.gossip.pool import GossipPool
+from proconsul.rpc import methods
+from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Empty
+from proconsul.util.address import Address, host_port
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.agent")
+
+CALL_S = 5.0
+REJOIN_S = (5.0, 10.0)
+SERVERS_PER_ROUND = 5
+
+
+class Rejoiner:
+    """It acts whenever a join fails because of the keys. `run` repeats joins."""
+
+    def __init__(
+        self,
+        datacenter: str,
+        rpc_port: int,
+        connections: ConnectionPool,
+        lan: GossipPool,
+        wan: GossipPool | None,
+        keys_as_leader: Callable[[], Awaitable[GossipKeys | None]],
+    ) -> None:
+        """`keys_as_leader()` returns None unless this agent leads its datacenter."""
+        self._datacenter, self._rpc_port, self._connections = datacenter, rpc_port, connections
+        self._lan, self._pools = lan, [pool for pool in (lan, wan) if pool is not None]
+        self._keys_as_leader = keys_as_leader
+        for pool in self._pools:
+            pool.refresh_keys = partial(self._refresh_keys, pool)
+
+    async def run(self, configured: Callable[[], Awaitable[list[str]]]) -> None:
+        """Joins the failed servers and the `configured()` addresses while servers are missing."""
+        while True:
+            await asyncio.sleep(random.uniform(*REJOIN_S))
+            own = self._lan.local()
+            servers = [row for row in self._lan.members() if row.tags.get("role") == "consul"]
+            has_server = any(row.status is MemberStatus.ALIVE for row in servers)
+            if own.status is not MemberStatus.ALIVE or (has_server and own not in servers):
+                continue
+            failed = [
+                host_port(row.address) for row in servers if row.status is MemberStatus.FAILED
+            ]
+            targets = random.sample(failed, min(len(failed), SERVERS_PER_ROUND))
+            for target in dict.fromkeys(targets if has_server else targets + await configured()):
+                with suppress(ProconsulError):
+                    await self._lan.join([target])
+
+    async def _refresh_keys(self, pool: GossipPool, member: str, address: Address) -> bool:
+        """Asks a member that has refused our keys for its own. Returns True if they replaced ours."""
+        node, _, datacenter = (
+            ("", "", self._datacenter) if pool is self._lan else member.rpartition(".")
+        )
+        try:
+            own = await self._keys_as_leader()
+            if not datacenter or (own is None) != (datacenter == self._datacenter):
+                return False
+            theirs = await self._fetch(Destination(datacenter, node, (address[0], self._rpc_port)))
+            is_newer = own is None or (theirs.since_ns, theirs.keys) > (own.since_ns, own.keys)
+            if not (theirs.keys and theirs.is_current and is_newer):
+                return False
+            for each in self._pools:
+                await each.replace_keys([b64decode(key) for key in theirs.keys])
+        except (ProconsulError, TimeoutError, ValueError) as error:
+            log.debug("failed to get the gossip keys from %s: %s", datacenter, error)
+            return False
+        log.warning("the gossip keys did not fit, now using those of the servers of %s", datacenter)
+        return True
+
+    async def _fetch(self, to: Destination) -> GossipKeys:
+        method, deadline = methods.ENROLMENT_GOSSIP_KEYS, asyncio.get_running_loop().time() + CALL_S
+        return decode(
+            await self._connections.rpc(to, method.name, encode(Empty()), deadline), GossipKeys
+        )

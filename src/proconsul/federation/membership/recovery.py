@@ -1,0 +1,139 @@
+"""What servers withhold until their lost datacenter has recovered, and how they find its agents (ADR 40).
+
+`setup -from-snapshot` merges the copies of the membership record that it can reach. The others may be
+reachable only through this datacenter's gateways, which need a server. Those are therefore served first.
+Everybody else sees a datacenter without a leader, and goes on with what it has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.machines import CLIENT
+from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.gossip.pool import GossipPool
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.table import Method
+from proconsul.runtime.backoff import Backoff
+from proconsul.server import lost_state
+from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+WAIT_S, RETRY_S = 45.0, 1.0
+SEARCH_NS = 72 * 3600 * 10**9
+"""As long as gossip looks for a failed member."""
+SEARCH_PAUSE_S_MAX, JOINS_MAX = 15.0, 64
+_SHARED_DATA = ("ACL.", "ConfigEntry.", "ConnectCA.", "Intention.")
+_WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK, methods.AGENT_CA_ROTATE)
+"""A sidecar accepts no calls without its intentions, and a mesh gateway needs none."""
+
+
+class RecoveryGate:
+    """One server's part."""
+
+    def __init__(
+        self, context: ServerContext, lan: GossipPool, exchange: MembershipExchange
+    ) -> None:
+        self._context, self._lan, self._exchange = context, lan, exchange
+        self._awaited: tuple[str, ...] = ()
+
+    def subsystem(self) -> Subsystem:
+        """Returns the loops. There are none without the managed CA."""
+        if not self._context.config.agent_ca.enabled:
+            return Subsystem([])
+        routines = {"recovery-copies": self._merge_copies, "recovery-agents": self._find_agents}
+        return Subsystem([], leader_routines=routines, loops={"recovery": self._follow_record})
+
+    def check(self, method: Method | None, peer: PeerInfo | None) -> None:
+        """Raises `NoLeaderError` for a call that is withheld.
+
+        `method` is None for a stream of another protocol, and `peer` for a call of this process.
+        """
+        is_empty, name = self._context.is_empty, self._context.datacenter
+        if not (is_empty or self._awaited) or (method and method.name.startswith("Status.")):
+            return
+        if is_empty:
+            if peer is not None or method is not methods.ACL_BOOTSTRAP_TOKENS:
+                lost_state.refuse_if_empty(self._context)
+        elif (method and _is_withheld(method)) or (peer and not self._may_lead_outside(peer)):
+            raise NoLeaderError(
+                f"{name} was set up from a snapshot, and waits up to {WAIT_S:g} s for"
+                f" {', '.join(self._awaited)}: start a gateway of {name}, and try again"
+            )
+
+    def _may_lead_outside(self, peer: PeerInfo) -> bool:
+        """True for our servers and gateways, and for callers without a certificate, which may enrol one."""
+        own = self._context.membership.current.members(self._context.datacenter)
+        return not peer.key_id or any(
+            row.key_id == peer.key_id and row.roles != (CLIENT,) for row in own
+        )
+
+    async def _follow_record(self) -> None:
+        while True:
+            found = self._context.store.metadata.get(RECOVERY)
+            self._awaited = found.value.awaited if found.value else ()
+            await next_change((found.watch,))
+
+    async def _merge_copies(self) -> None:
+        if not self._context.store.metadata.get(RECOVERY).value:
+            return
+        if unheard := self._unheard():
+            log.warning("waiting up to %g s for the membership record of %s", WAIT_S, unheard)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                while self._unheard():
+                    await self._exchange.spread()
+                    await asyncio.sleep(RETRY_S)
+        if unheard := self._unheard():
+            log.error(
+                "serving the snapshot without the membership record of %s: later promotions, removals"
+                " and revocations take effect only at the first contact", unheard,
+            )  # fmt: skip
+        await self._context.membership.commit()
+        await self._update(awaited=())
+
+    def _unheard(self) -> str:
+        recovery = self._context.store.metadata.get(RECOVERY).value
+        settled = self._context.membership.roles.removed.union(self._exchange.exchanged_at)
+        return ", ".join(
+            name for name in (recovery.awaited if recovery else ()) if name not in settled
+        )
+
+    async def _find_agents(self) -> None:
+        """Joins the agents of the snapshot, which may know only the addresses of the lost servers."""
+        context, lan, backoff = self._context, self._lan, Backoff(RETRY_S, SEARCH_PAUSE_S_MAX)
+        while (recovery := context.store.metadata.get(RECOVERY).value) and recovery.missing:
+            is_recent = context.unix_ns() < recovery.started_ns + SEARCH_NS
+            missing = {
+                node: host for node, host in recovery.missing.items() if not lan.member(node)
+            }
+            await self._update(missing=missing if is_recent else {})
+            if is_recent:
+                with suppress(ProconsulError):
+                    await lan.join(
+                        context.rng.sample([*missing.values()], min(len(missing), JOINS_MAX))
+                    )
+            await backoff.wait()
+
+    async def _update(self, **changes: object) -> None:
+        def change(old: Recovery | None) -> Recovery | None:
+            new = old and replace(old, **changes)
+            return new if new and (new.awaited or new.missing) else None
+
+        await self._context.update_record(RECOVERY, change)
+
+
+def _is_withheld(method: Method) -> bool:
+    """A primary may have been deposed since the snapshot, and must then accept no shared writes."""
+    return method in _WITHHELD or (method.is_fenced and method.name.startswith(_SHARED_DATA))
