@@ -116,13 +116,13 @@ class Servers:
 class Agent:
     """The part of an agent that serves proxies."""
 
-    def __init__(self, scope: TaskScope) -> None:
+    def __init__(self, scope: TaskScope, environment: ProxyEnvironment = ENVIRONMENT) -> None:
         self.servers: Any = Servers()
         self.state, self._scope = LocalState("n", 0.0), scope
         self.authorizer: Callable[[], Any] = lambda: EVERYTHING
         self.queries = ProxyQueries("dc1", self.servers, self.servers, scope)
         self.source = ProxySource(
-            ENVIRONMENT, self.queries, self.state, lambda: "default", self._resolve
+            environment, self.queries, self.state, lambda: "default", self._resolve
         )
 
     async def _resolve(self, _token: str) -> Any:

@@ -19,8 +19,10 @@ from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
+    from proconsul.mesh.proxycfg.environment import ProtectedMachine
     from proconsul.mesh.proxycfg.source import ProxySource
     from proconsul.mesh.xds.server import XdsConfig, XdsServer
+    from proconsul.rpc.grpc.call import GrpcCall
 
 log = logging.getLogger("proconsul.agent")
 
@@ -81,11 +83,34 @@ async def _start_server(
     server = XdsServer(_settings(config), source.watch)
     server.shared.metrics = agent.metrics
     _ = scope.supervise("metrics", server.shared.measure)
+    server.shared.on_decision = partial(_note_decision, agent, audit)
+    return server
+
+
+def _note_decision(agent: Agent, audit: RpcAudit | None, call: GrpcCall, denial: str) -> None:
+    if not denial and (ports := agent.registrations.admin_ports):
+        ports.note_envoy(call.metadata)
     if audit is not None:
         from proconsul.app.audit import record_proxy
 
-        server.shared.on_decision = partial(record_proxy, audit.log)
-    return server
+        record_proxy(audit.log, call, denial)
+
+
+def _protected_machine(agent: Agent, config: AgentConfig) -> ProtectedMachine | None:
+    from proconsul.mesh.proxycfg.environment import ProtectedMachine
+
+    if (ports := agent.registrations.admin_ports) is None:
+        return None
+    own = config.addresses
+    for_clients = (*own.dns, *own.http, *own.https, *own.grpc, *own.grpc_tls)
+    of_servers = (own.rpc_bind, own.serf_wan_bind) if config.server else ()
+    listeners = tuple(
+        row for row in (*for_clients, own.serf_lan_bind, *of_servers) if isinstance(row, tuple)
+    )
+    if config.agent_ca.enabled:
+        return ProtectedMachine(ports, listeners, agent.configured.services)
+    # Clusters that come from Consul may register a local service behind a gateway by the agent's API.
+    return ProtectedMachine(ports, listeners, lambda: agent.local.services().values())
 
 
 def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
@@ -101,6 +126,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         default_allows=agent.core.acl.settings.allows_calls_by_default,
         exposed_checks=agent.registrations.exposed.paths,
         wait_for_defaults=agent.registrations.central.wait_for_defaults,
+        protected=_protected_machine(agent, config),
     )
     queries = ProxyQueries(identity.datacenter, agent.core.call, agent.connect.leaves, scope)
     return ProxySource(

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
-from proconsul.audit import objects, outcomes
+from proconsul.audit import disclosures, objects, outcomes
 from proconsul.audit.log import AuditEvent, AuditLog
 from proconsul.domain.base import GoStruct, decode
 from proconsul.domain.codec.decoding import token_in
@@ -21,7 +21,7 @@ from proconsul.domain.kv.txn import TxnError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
-from proconsul.rpc.admission import Respond
+from proconsul.rpc.admission import Respond, decode_response
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotCaller
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.address import host_port
@@ -58,6 +58,13 @@ class RpcAudit:
         event.outcome = outcomes.of_response(method, request, response)
         event.object |= objects.of_response(method, request, response)
 
+    def note_secrets(self, event: AuditEvent, method: Method, request: Any, response: Any) -> None:
+        """Has a read recorded if its response contains tokens' secrets or gossip keys."""
+        if secrets := disclosures.disclosed(method, response):
+            event.is_routine = False
+            event.principal = event.principal or self.log.identify(request.token)
+            event.object = objects.of_request(method, request) | event.object | secrets
+
     async def intercept(
         self,
         method: Method,
@@ -84,6 +91,9 @@ class RpcAudit:
                 shape: Any = _TxnErrors if is_txn else method.response
                 with suppress(ProconsulError):  # the response of another server is passed on anyway
                     self.note_response(event, method, request, decode(b"".join(parts), shape))
+            if disclosures.may_disclose(method, request):
+                response = await decode_response(method, b"".join(parts))
+                self.note_secrets(event, method, request, response)
             return parts
         except BaseException as error:
             event.outcome = outcomes.of_error(error)

@@ -33,8 +33,8 @@ _loading = threading.Lock()
 
 
 @functools.cache
-def _lookups() -> WorkerPool:
-    return WorkerPool("check-lookups", LOOKUPS_MAX)
+def _lookups(purpose: str) -> WorkerPool:
+    return WorkerPool(f"{purpose}-lookups", LOOKUPS_MAX)
 
 
 @functools.cache
@@ -53,14 +53,14 @@ def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         loop.default_exception_handler(context)
 
 
-async def addresses_of(host: str) -> list[str]:
-    """Returns the IP addresses of a host, at least one. Raises OSError."""
+async def addresses_of(host: str, purpose: str = "check") -> list[str]:
+    """Returns the IP addresses of a host, at least one. Each `purpose` has a thread pool. Raises OSError."""
     if host == "::":  # Go tries both families
         return ["::", "0.0.0.0"]
     if not host or is_ip(host):
         return [host or "127.0.0.1"]  # as in Go, ":80" is a port of this machine
     lookup = functools.partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
-    found = await _lookups().run(lookup)
+    found = await _lookups(purpose).run(lookup)
     return [str(address[0]) for *_, address in found]
 
 

@@ -24,3 +24,6 @@ STATUS_S = 8.0
 
 AGENT_CA_FILE, AGENT_CERT_FILE = "tls/ca.pem", "tls/agent.pem"
 """With `agent_ca.enabled`: the roots, and the certificate with its key, relative to the data directory."""
+
+ADMIN_PORT_KEY = "x-proconsul-admin-port"
+"""The gRPC header in which an Envoy reports the port of its admin interface."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, get_args, get_origin
@@ -16,17 +16,21 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.audit import disclosures, objects
 from proconsul.audit import log as audit_log
-from proconsul.audit import objects
 from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditLog
 from proconsul.audit.redaction import Redactor
+from proconsul.domain.acl import requests as acl
+from proconsul.domain.acl.types import ID_ACCESSOR, ID_SECRET
 from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.enrolment.invitations import RedeemRequest
+from proconsul.domain.enrolment.machines import SiteRequest
 from proconsul.domain.kv import txn
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.client import enrol
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
@@ -249,3 +253,55 @@ async def test_a_denied_subscription_is_recorded(cluster: Cluster) -> None:
 def test_no_part_of_a_secret_remains_where_a_name_is_cut() -> None:
     redact = Redactor("", ROOT.__eq__, 1).redact
     assert not [size for size in range(450, 600) if "aa" in redact("x" * size + ROOT + "x" * 99)]
+
+
+def secret_fields(kind: Any, seen: set[type]) -> Iterator[str]:
+    for argument in get_args(kind):
+        yield from secret_fields(argument, seen)
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind not in seen:
+        seen.add(kind)
+        for field in msgspec.structs.fields(kind):
+            name = f"{kind.__name__}.{field.name}"
+            yield from re.findall(
+                r"\.(?:secret\w*|tokens?|gossip\w*keys?|encrypt\w*)$|^(?:ACL\.id|Conflict\.row)$",
+                name,
+            )
+            yield from secret_fields(field.type, seen)
+
+
+def test_every_response_with_a_field_for_secrets_is_audited() -> None:
+    reads = [method for method in methods.METHODS.values() if method.is_routine]
+    revealing = {method for method in reads if any(secret_fields(method.response, set()))}
+    assert revealing - {methods.ACL_GET} == disclosures.SECRETS.keys()  # its caller has the secret
+    for method in disclosures.SECRETS:
+        assert not method.is_cacheable
+        noted = disclosures.disclosed(method, filled(method.response))
+        assert noted["secrets"] == 1
+        assert not SECRET.findall(json.dumps(noted))
+
+
+async def test_a_read_is_recorded_if_it_reveals_a_secret(cluster: Cluster) -> None:
+    server, secret = cluster.first, cluster.initial_tokens["dns"]
+    accessor = server.acl.accessor(secret)
+    by_accessor = acl.ACLTokenGetRequest(token_id=accessor, token_id_type=ID_ACCESSOR)
+    reads = [
+        (methods.ACL_TOKEN_READ, by_accessor, True),
+        (methods.ACL_TOKEN_LIST, acl.ACLTokenListRequest(include_global=True), True),
+        (methods.ACL_TOKEN_BATCH_READ, acl.ACLTokenBatchGetRequest(accessor_ids=[accessor]), True),
+        (methods.ENROLMENT_SITE, SiteRequest(), True),
+        (
+            methods.ACL_TOKEN_READ,
+            replace(by_accessor, token_id=secret, token_id_type=ID_SECRET),
+            False,
+        ),
+        (methods.PREPARED_QUERY_LIST, DCSpecificRequest(), False),
+    ]
+    async with audited(server) as path:
+        for port, (method, request, _) in enumerate(reads):
+            assert not await send(server, method, replace(request, token=ROOT), port)
+    reader = {"accessor_id": server.acl.accessor(ROOT)}
+    for port, (_, _, is_recorded) in enumerate(reads):
+        found = find_events(path, auth=reader, request={"remote_addr": f"10.0.0.9:{port}"})
+        assert len(found) == is_recorded
+    assert find_events(path, object={"secrets": 1, "secrets_of": [accessor]})
+    assert not [text for text in (ROOT, secret, GOSSIP_KEY) if text in path.read_text()]

@@ -13,13 +13,14 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from proconsul.mesh.admin_ports import HARMLESS_PATHS, REFUSAL, AdminPorts
 from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.settings.services import Checks
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
-from proconsul.util.gourl import is_downgrade, parse_url
+from proconsul.util.gourl import Url, is_downgrade, parse_url
 from proconsul.util.redact import redact_password
 
 if TYPE_CHECKING:
@@ -95,12 +96,14 @@ async def http_probe(
     server_name: str = "",
     timeout_s: float = 10.0,
     output_max: int = Checks().output_max_size,
+    admin_ports: AdminPorts | None = None,
 ) -> ClientResponse:
     """Sends a request and follows redirects, as Go's client does. Raises `ProbeError`.
 
     Other hosts do not get the headers, which may contain a token. With `redirects_max` 0, the first response
     is returned. `context` replaces the system's certificate authorities; the certificate must then be valid
-    for `server_name`. A long `body` should be given in chunks, which are sent one at a time.
+    for `server_name`. A long `body` should be given in chunks, which are sent one at a time. With
+    `admin_ports`, Envoy's admin interface is refused, also after a redirect.
     """
     headers, chunks = headers or {}, [body.encode()] if isinstance(body, str) else body
     usual = {"User-Agent": USER_AGENT, "Accept": "text/plain, text/*, */*"}
@@ -110,6 +113,8 @@ async def http_probe(
             for _ in range(max(redirects_max, 1)):
                 if target.scheme == "https":
                     context = context or await tls_context(tls_skip_verify, HTTP_ALPN)
+                elif admin_ports is not None:
+                    await _refuse_admin(admin_ports, method, target, chunks)
                 response = await fetch(
                     method, target, with_defaults(headers, usual), chunks,
                     tls=context, server_name=server_name, body_bytes_max=output_max,
@@ -133,6 +138,12 @@ async def http_probe(
         target = parse_url(url)
         problem = _dial_failure(host_port((target.host, target.port)), error)
     raise ProbeError(f'{method.capitalize()} "{redact_password(url)}": {problem}')
+
+
+async def _refuse_admin(ports: AdminPorts, method: str, url: Url, body: Sequence[bytes]) -> None:
+    is_harmless = method in ("GET", "HEAD") and url.target in HARMLESS_PATHS and not any(body)
+    if not is_harmless and await ports.leads_to_admin(url.host, url.port):
+        raise ValueError(REFUSAL)
 
 
 ALPN = "h2"

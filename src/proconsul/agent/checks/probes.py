@@ -23,6 +23,7 @@ from proconsul.agent.checks.scripts import ScriptResult, run_script
 from proconsul.config.tls import tls_config
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
+from proconsul.mesh.admin_ports import AdminPorts
 from proconsul.net.outbound import tls_context
 from proconsul.net.tls_config import TlsContexts
 from proconsul.runtime.workers import load
@@ -89,9 +90,10 @@ class Probes:
         self,
         tls: AgentTls | None = None,
         routed: Callable[[CheckSpec], CheckSpec] = lambda spec: spec,
+        admin_ports: AdminPorts | None = None,
     ) -> None:
         """`routed` may give a check another address before each run."""
-        self._tls, self._routed = tls, routed
+        self._tls, self._routed, self._admin_ports = tls, routed, admin_ports
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:
         """Runs a check once. Returns its status and output, also for failures."""
@@ -138,6 +140,7 @@ class Probes:
             server_name=self._server_name(spec),
             timeout_s=spec.timeout_s or TIMEOUT_S,
             output_max=spec.output_max,
+            admin_ports=self._admin_ports,
         )
         text = response.body.decode("utf-8", "replace")
         status = f"{response.status} {response.reason}".rstrip()

@@ -10,6 +10,7 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import service_id_of
 from proconsul.agent.services.registrations import Registrations
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.catalog.types import NodeService
 from proconsul.runtime.scheduler import checkpoint
 
 
@@ -23,10 +24,14 @@ class ConfiguredDefinitions:
         self._token = token
         self._given: tuple[Sequence[ServiceDefinition], Sequence[CheckDefinition]] = ((), ())
         self._registrations, self._state = registrations, state
-        self._services: set[str] = set()
-        """IDs."""
+        self._services: dict[str, NodeService] = {}
+        """By ID."""
         self._checks: set[str] = set()
         """IDs."""
+
+    def services(self) -> list[NodeService]:
+        """Returns the services as the files define them, even if a request has replaced one since."""
+        return list(self._services.values())
 
     async def apply(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
@@ -38,16 +43,16 @@ class ConfiguredDefinitions:
             [replace(service, token=service.token or token) for service in services]
         )
         self._given = given
-        service_ids = {service_id_of(service) for service in services}
+        by_id = {service_id_of(service): service.service for service in services}
         check_ids = {check.check_id or check.name for check in checks}
-        for service_id in self._services - service_ids:
+        for service_id in self._services.keys() - by_id.keys():
             if self._state.service(service_id) is not None:
                 self._registrations.remove_service(service_id)
                 await checkpoint()
         for check_id in self._checks - check_ids:
             if self._state.check(check_id) is not None:
                 self._registrations.remove_check(check_id)
-        self._services, self._checks = service_ids, check_ids
+        self._services, self._checks = by_id, check_ids
         for service in services:
             self._registrations.add_service(service, local=True)
             await checkpoint()

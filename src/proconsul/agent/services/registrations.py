@@ -42,6 +42,7 @@ from proconsul.domain.catalog.definitions import (
 from proconsul.domain.catalog.types import CRITICAL, PASSING, HealthCheck, NodeService
 from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.requirements import unsupported_in_service
+from proconsul.mesh.admin_ports import AdminPorts
 from proconsul.reads.agent_cache.cache import ResolveAuthorizer
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint
@@ -72,7 +73,9 @@ class Registrations:
         self._files = Persisted(settings.data_path)
         self.in_order, self.flushed = InOrder(scope).run, self._files.flushed
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
-        self._probes = Probes(tls, self.exposed.routed)
+        is_protected = settings.acl.enabled and not settings.acl.allows_by_default
+        self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
+        self._probes = Probes(tls, self.exposed.routed, self.admin_ports)
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)

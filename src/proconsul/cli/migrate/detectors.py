@@ -16,6 +16,7 @@ from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeServic
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.mesh.config_entries.admission import OF_CHAINS, check_chain_sizes
+from proconsul.net.local_addresses import is_routable
 from proconsul.runtime.scope import TaskScope
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, Table
 from proconsul.util.address import is_ip
@@ -32,6 +33,16 @@ def services_where(is_affected: Callable[[NodeService], object]) -> Detector:
         for node, services in findings.store.tables.services.items()
         for service in filter(is_affected, services.values())
     )
+
+
+def unrouted_services(findings: Findings) -> Iterator[str]:
+    """Yields the instances with a loopback or link-local address, if another node has a gateway."""
+    by_node = findings.store.tables.services
+    gateways = {node for node, rows in by_node.items() for row in rows.values() if row.is_gateway}
+    for node in by_node.keys() - gateways if gateways else ():
+        for row in by_node[node].values():
+            if row.address == "localhost" or (is_ip(row.address) and not is_routable(row.address)):
+                yield f"service/{row.id} on {node}"
 
 
 def checks_where(is_affected: Callable[[HealthCheck], object]) -> Detector:

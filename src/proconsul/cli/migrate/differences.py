@@ -63,6 +63,7 @@ DIFFERENCES = (
         "Registering a mesh gateway needs more than service:write",
         d.with_acls(d.services_where(is_renamed_gateway)),
     ),
+    Difference("Gateways do not forward to their own loopback", d.with_acls(d.unrouted_services)),
     Difference(
         "Raw Envoy configuration needs mesh:write",
         d.with_acls(

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from proconsul.audit import outcomes
+from proconsul.audit import disclosures, outcomes
 from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import RECOVERY, AuditEvent, Principal
 from proconsul.audit.objects import listed_fields
@@ -128,10 +128,19 @@ class HttpAudit:
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         event = _current.get()
+        if event is not None and disclosures.may_disclose(method, request):
+            return self._observe_read(event, method, request)
         if event is None or (method.is_routine and method is not methods.TXN_READ):
             return self._rpc(method, request)
         event.is_routine |= method.is_read
         return self._observe(event, method, request)
+
+    async def _observe_read(
+        self, event: AuditEvent, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
+        response = await self._rpc(method, request)
+        self._calls.note_secrets(event, method, request, response)
+        return response
 
     async def _observe(
         self, event: AuditEvent, method: Method[RequestT, ResponseT], request: RequestT

@@ -26,6 +26,8 @@ class ClusterEndpoint(Struct, frozen=True, order=True, gc=False):
     port: int
     healthy: bool = True
     weight: int = 1
+    name: str = ""
+    """The host name that the agent has resolved to `host`. Envoy needs it to rewrite `Host`."""
 
 
 class Priority(Struct, frozen=True):
@@ -60,6 +62,8 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResou
         member.health_status = HEALTHY if endpoint.healthy else UNHEALTHY
         weight.value = min(max(endpoint.weight, 1), WEIGHT_MAX)
         members[number].append(member)
+        if endpoint.name:
+            members[number][-1].endpoint.hostname = endpoint.name
         has_names = has_names or not is_ip(endpoint.host)
     return XdsResource.of(cluster, message), has_names
 

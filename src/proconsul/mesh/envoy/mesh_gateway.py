@@ -175,12 +175,15 @@ def _cluster(route: _Route, is_dns_logical: bool, limits: Mapping[str, int] | No
         clusters.set_limits(cluster, Settings(limits))
     priorities = (Priority(route.endpoints),)
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
-    addresses = sorted({(endpoint.host.lower(), endpoint.port) for endpoint in route.endpoints})
+    addresses = {
+        ((row.name or row.host).lower(), row.port): row.host.lower()
+        for row in sorted(route.endpoints)
+    }
     if route.has_banners and len(addresses) > 1:  # load balancing would hide one that fails
-        for address in addresses:
-            name = f"{banner_node_at(*address)}.{route.cluster}"
+        for (registered, port), host in sorted(addresses.items()):
+            name = f"{banner_node_at(registered, port)}.{route.cluster}"
             yield clusters.local_cluster(
-                name, ClusterEndpoint(*address), route.connect_timeout_s, "tcp"
+                name, ClusterEndpoint(host, port), route.connect_timeout_s, "tcp"
             )
 
 

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from proconsul.domain.catalog.types import ExposePath, NodeService
+from proconsul.mesh.admin_ports import AdminPorts
+from proconsul.util.address import Address
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectedMachine:
+    """The parts of the agent's machine to which a service's token must not lead a proxy."""
+
+    admin_ports: AdminPorts
+    listeners: tuple[Address, ...]
+    """The addresses on which the agent listens."""
+    trusted_services: Callable[[], Iterable[NodeService]]
+    """Returns the instances that gateways may reach although their addresses are not routable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +36,8 @@ class ProxyEnvironment:
     """Returns the paths by which the agent checks the service behind a sidecar."""
     wait_for_defaults: Callable[[str], Awaitable[None]] | None = None
     """Returns when the registration with this ID includes the settings of config entries."""
+    protected: ProtectedMachine | None = None
+    """None unless ACLs deny by default."""
 
     @property
     def has_ipv6(self) -> bool:

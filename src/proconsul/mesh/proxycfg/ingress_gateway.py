@@ -11,6 +11,7 @@ from proconsul.mesh.envoy.ingress_gateway import IngressGatewaySnapshot
 from proconsul.mesh.envoy.registrations import binds_of
 from proconsul.mesh.envoy.tls import Leaf
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.destinations import destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.upstreams import Upstreams
@@ -29,7 +30,8 @@ def ingress_gateway_snapshot(
     ports = entry.certified_ports()
     certified = [link for link in links if link.port in ports]
     leaf = _leaf(gateway.service, agent, certified if ports or entry.tls.enabled else None, inputs)
-    collector = Upstreams(inputs, agent.datacenter, trust, shares_routes=True)
+    permitted = destination_filter(gateway, agent, inputs)
+    collector = Upstreams(inputs, agent.datacenter, trust, shares_routes=True, permitted=permitted)
     upstreams, served = {}, []
     for link in links:
         with inputs.section(f"the service {link.service.name}") as section:

@@ -19,6 +19,7 @@ from proconsul.mesh.envoy.mesh_gateway import (
     SERVICE_CONNECT_TIMEOUT_S,
     LocalService,
     MeshGatewaySnapshot,
+    RemoteDatacenter,
 )
 from proconsul.mesh.envoy.registrations import (
     binds_of,
@@ -28,6 +29,7 @@ from proconsul.mesh.envoy.registrations import (
 )
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter, destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.mesh_instances import Group, mesh_instances
@@ -43,7 +45,8 @@ def mesh_gateway_snapshot(
     """Returns None while a result is missing. Equal results give equal snapshots, in any order."""
     trust, servers = inputs.get(fetch.trust), inputs.get(fetch.servers)
     datacenters = inputs.get(fetch.remote_datacenters)
-    services = yield from _local_services(inputs, agent.datacenter)
+    permitted = destination_filter(gateway, agent, inputs)
+    services = yield from _local_services(inputs, agent.datacenter, permitted)
     limits = inputs.get_section("the limits", fetch.upstream_limits, gateway.service)
     if trust is None or servers is None or datacenters is None:
         return None
@@ -53,7 +56,7 @@ def mesh_gateway_snapshot(
         domain=agent.domains[0],
         trust_domain=trust.domain,
         binds=binds_of(gateway),
-        datacenters=tuple(datacenters.values()),
+        datacenters=tuple(_remote(row, permitted) for row in datacenters.values()),
         servers=servers,
         services=tuple(services),
         wan_federation=exposes_servers(gateway),
@@ -63,7 +66,17 @@ def mesh_gateway_snapshot(
     )
 
 
-def _local_services(inputs: ProxyInputs, datacenter: str) -> Steps[list[LocalService]]:
+def _remote(datacenter: RemoteDatacenter, permitted: DestinationFilter) -> RemoteDatacenter:
+    return RemoteDatacenter(
+        datacenter.name,
+        permitted(GATEWAYS, datacenter.gateways),
+        permitted(GATEWAYS, datacenter.server_gateways),
+    )
+
+
+def _local_services(
+    inputs: ProxyInputs, datacenter: str, permitted: DestinationFilter
+) -> Steps[list[LocalService]]:
     resolvers, services = inputs.get(fetch.resolvers) or {}, []
     by_service = _groups_by_service(inputs)
     for name in sorted(by_service):
@@ -85,6 +98,7 @@ def _local_services(inputs: ProxyInputs, datacenter: str) -> Steps[list[LocalSer
                     )
                     gateways = gateways if behind is None or behind.is_healthy else ()
                 endpoints += gateways
+            endpoints = permitted(name, endpoints)
             services.append(
                 LocalService(name, endpoints, label, timeout_s, resolver.load_balancer or None)
             )

@@ -164,10 +164,10 @@ class ProxyQuery:
         self.index = max(response.index, 1)
         return response
 
-    def make_optional(self) -> None:
+    def make_optional(self, timeout_s: float = OPTIONAL_TIMEOUT_S) -> None:
         """Lets proxies go on if the first result does not come soon."""
         if not self.is_settled:
-            asyncio.get_running_loop().call_later(OPTIONAL_TIMEOUT_S, self._settle)
+            asyncio.get_running_loop().call_later(timeout_s, self._settle)
 
     def _note_failure(self, key: QueryKey, error: Exception) -> None:
         self.index = 0

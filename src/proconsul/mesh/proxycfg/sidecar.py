@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from proconsul.domain.catalog.types import TRANSPARENT, NodeService, Upstream
+from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
+from proconsul.mesh.admin_ports import HARMLESS_PATHS
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.rbac import access_of
@@ -10,6 +11,7 @@ from proconsul.mesh.envoy.registrations import ANY_ADDRESS
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.sidecar import PUBLIC_LISTENER, SidecarSnapshot
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.destinations import leads_to_admin
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY
@@ -58,24 +60,37 @@ def sidecar_snapshot(
     host = settings.text("bind_address") or (sidecar.address if is_ip(sidecar.address) else "")
     port = settings.number("bind_port") or sidecar.port
     ipv6_host = "::" if agent.has_ipv6 and not host else ""
+    application, exposed = _local_targets(sidecar, agent, inputs)
     return SidecarSnapshot(
         trust=trust,
         leaf=leaf,
         public=Bind(PUBLIC_LISTENER, host or ANY_ADDRESS, port, ipv6_host=ipv6_host),
-        application=ClusterEndpoint(
-            proxy.local_service_address or LOOPBACK, proxy.local_service_port
-        ),
+        application=application,
         protocol=protocol,
         access=access,
         config=proxy.config,
         upstreams=tuple(upstreams),
         outbound=outbound,
         interception=interception,
-        exposed=(*(proxy.expose.paths or ()), *agent.exposed_checks(sidecar)),
+        exposed=exposed,
         agent_address=agent.address,
         has_ipv6=agent.has_ipv6,
         application_socket=proxy.local_service_socket_path or "",
     )
+
+
+def _local_targets(
+    sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> tuple[ClusterEndpoint, tuple[ExposePath, ...]]:
+    """Returns the application and the exposed paths. With the port 0, Envoy gets no endpoint."""
+    host, port = sidecar.proxy.local_service_address or LOOPBACK, sidecar.proxy.local_service_port
+    exposed = tuple(
+        path
+        for path in (*(sidecar.proxy.expose.paths or ()), *agent.exposed_checks(sidecar))
+        if path.path in HARMLESS_PATHS
+        or not leads_to_admin(agent, inputs, host, path.local_path_port)
+    )
+    return ClusterEndpoint(host, 0 if leads_to_admin(agent, inputs, host, port) else port), exposed
 
 
 def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:

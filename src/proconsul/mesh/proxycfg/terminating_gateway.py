@@ -19,6 +19,7 @@ from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.terminating_gateway import ExternalService, TerminatingGatewaySnapshot
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.destinations import DestinationFilter, destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.util.gocase import go_lower
@@ -38,12 +39,14 @@ def terminating_gateway_snapshot(
         # Its connections may be open.
         trust = replace(trust, other_domains=(*trust.other_domains, first))
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
-    services = []
+    services, permitted = [], destination_filter(gateway, agent, inputs)
     for name in (link.service.name for link in links):
         # The settings in `links` are incomplete, and may be those of `*` although the service is named.
         link = settings.get(go_lower(name)) or settings.get(WILDCARD)
         resolver = resolvers.get(go_lower(name), NO_RESOLVER)
-        if link and (service := _service(name, link, resolver, timeout_s, agent, inputs)):
+        if link and (
+            service := _service(name, link, resolver, timeout_s, agent, inputs, permitted)
+        ):
             services.append(service)
         yield
     return TerminatingGatewaySnapshot(
@@ -58,6 +61,7 @@ def _service(
     timeout_s: float,
     agent: ProxyEnvironment,
     inputs: ProxyInputs,
+    permitted: DestinationFilter,
 ) -> ExternalService | None:
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     subsets = {}
@@ -85,7 +89,7 @@ def _service(
         leaf,
         protocol,
         access,
-        subsets,
+        {label: permitted(name, endpoints) for label, endpoints in subsets.items()},
         timeout_s,
         resolver.load_balancer or None,
         rewrites_host=not (destination or link.disable_auto_host_rewrite),

@@ -20,6 +20,7 @@ from proconsul.mesh.envoy.tls import Trust
 from proconsul.mesh.envoy.transparent import DirectTarget
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter, keep_all
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.util.unsupported import PEERING
@@ -35,9 +36,10 @@ class Upstreams:
         trust: Trust,
         *,
         shares_routes: bool = False,
+        permitted: DestinationFilter = keep_all,
     ) -> None:
         """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
-        self._shares_routes = shares_routes
+        self._shares_routes, self._permitted = shares_routes, permitted
         self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust.domain
         self._other_domains = trust.other_domains
         self._naming_domain = inputs.naming_domain(trust.domain)
@@ -184,11 +186,12 @@ class Upstreams:
                 datacenter,
                 target.sni,
                 identity,
-                found.endpoints if found else None,
+                self._permitted(target.service, found.endpoints) if found else None,
                 is_routed,
                 aliases=aliases,
             )
-        gateways = self._gateways(through)
+        if gateways := self._gateways(through):
+            gateways = self._permitted(GATEWAYS, gateways)
         # If only the servers of a datacenter are silent, its services may still work, so they are tried.
         if gateways and found is not None and not found.is_healthy:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)

@@ -63,7 +63,9 @@ COORDINATE_NODE = Method("Coordinate.Node", o.NodeSpecificRequest, co.IndexedCoo
 PREPARED_QUERY_APPLY = write("PreparedQuery.Apply", q.PreparedQueryRequest, str,
     owner=Owner.DATACENTER, timer="consul.prepared-query.apply")
 PREPARED_QUERY_GET = Method("PreparedQuery.Get", q.PreparedQuerySpecificRequest, q.IndexedPreparedQueries)
-PREPARED_QUERY_LIST = Method("PreparedQuery.List", o.DCSpecificRequest, q.IndexedPreparedQueries)
+# The audit log sees no synchronous call, and must see the tokens of queries.
+PREPARED_QUERY_LIST = Method("PreparedQuery.List", o.DCSpecificRequest, q.IndexedPreparedQueries,
+    is_synchronous=False)
 PREPARED_QUERY_EXPLAIN = Method("PreparedQuery.Explain",
     q.PreparedQueryExecuteRequest, q.PreparedQueryExplainResponse, timer="consul.prepared-query.explain")
 PREPARED_QUERY_EXECUTE = Method("PreparedQuery.Execute",

@@ -1,7 +1,7 @@
 """Envoy's bootstrap, with which it finds the agent's control plane, and the start of Envoy.
 
 It follows Consul's command/connect/envoy/{bootstrap_tpl,exec_unix}.go, but with xDS v3 and delta ADS.
-The bootstrap contains the ACL token. So Envoy reads it from an anonymous file in memory that no other
+The bootstrap may contain secrets. So Envoy reads it from an anonymous file in memory that no other
 process can open, where Consul uses a named pipe.
 """
 
@@ -15,15 +15,17 @@ import socket
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
 
 from proconsul.runtime.memory_file import memory_file
+from proconsul.util.defaults import ADMIN_PORT_KEY
 from proconsul.util.errors import ProconsulError
 
 AGENT_CLUSTER = "local_agent"
 ADMIN_ACCESS_LOG = "/dev/null"
+TOKEN_KEY, TOKEN_VARIABLE = "x-consul-token", "PROCONSUL_ENVOY_TOKEN"
 CONNECTIONS_MAX = 50_000
 """The most client connections of all listeners, so that a gateway keeps some file descriptors."""
 _HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
@@ -60,6 +62,8 @@ class Bootstrap:
     admin_logger: Mapping[str, Any] | None = None
     """A second logger of the admin server, in Envoy's JSON form."""
     token: str = field(default="", repr=False)
+    has_token_variable: bool = False
+    """True if Envoy replaces `token` by the value of `TOKEN_VARIABLE`."""
     ca_pem: str = ""
     server_name: str = ""
     """The name in the agent's certificate, if it is not verified by its IP address."""
@@ -133,7 +137,10 @@ class Bootstrap:
                 "cluster_name": AGENT_CLUSTER,
                 "retry_policy": {"retry_back_off": backoff},
             },
-            "initial_metadata": [{"key": "x-consul-token", "value": self.token}],
+            "initial_metadata": [
+                {"key": TOKEN_KEY, "value": self.token},
+                {"key": ADMIN_PORT_KEY, "value": str(self.admin[1])},
+            ],
         }
         return {
             "api_type": "DELTA_GRPC",
@@ -158,6 +165,7 @@ class Bootstrap:
                 _HTTP_OPTIONS: {
                     "@type": f"type.googleapis.com/{_HTTP_OPTIONS}",
                     "explicit_http_config": http2,
+                    **({"http_filters": _token_filters()} if self.has_token_variable else {}),
                 }
             },
             "load_assignment": {
@@ -194,6 +202,31 @@ class Bootstrap:
         if self.server_name:
             context["sni"] = self.server_name
         return {"name": "envoy.transport_sockets.tls", "typed_config": context}
+
+
+def hide_token(bootstrap: Bootstrap) -> Bootstrap:
+    """Moves the token into the environment of this process, which is about to become Envoy.
+
+    The admin interface shows the bootstrap, but not the environment. An old Envoy keeps the token.
+    """
+    version = bootstrap.envoy_version
+    if not bootstrap.token or not version or is_older(version, ENVOY_VERSION_ADVISED):
+        return bootstrap
+    os.environ[TOKEN_VARIABLE] = bootstrap.token
+    return replace(bootstrap, token="", has_token_variable=True)
+
+
+def _token_filters() -> list[Mapping[str, Any]]:
+    """It takes a filter, because Envoy expands no variables in the `initial_metadata` of xDS."""
+    prefix = "type.googleapis.com/envoy.extensions.filters.http"
+    header = {"key": TOKEN_KEY, "value": f"%ENVIRONMENT({TOKEN_VARIABLE})%"}
+    change = {"append": {"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}}
+    mutation = {
+        "@type": f"{prefix}.header_mutation.v3.HeaderMutation",
+        "mutations": {"request_mutations": [change]},
+    }
+    codec = {"@type": f"{prefix}.upstream_codec.v3.UpstreamCodec"}
+    return [{"name": "token", "typed_config": mutation}, {"name": "codec", "typed_config": codec}]
 
 
 def socket_address(host: str, port: int) -> Mapping[str, Any]:

@@ -24,6 +24,7 @@ from proconsul.cli.mesh.envoy.bootstrap import (
     Bootstrap,
     exec_envoy,
     find_envoy,
+    hide_token,
     is_older,
     reported_version,
     resolved,
@@ -288,8 +289,10 @@ class _Envoy:
         bootstrap = self._bootstrap(service)
         self._log(f"Writing the bootstrap for {bootstrap.agent}")
         settings = Settings((service.get("Proxy") or {}).get("Config"))
-        usual = configured(bootstrap, settings, self._ready_address(), self._prometheus)
         template = settings.text(TEMPLATE_SETTING)
+        if not (template or self._flags["bootstrap"]):
+            bootstrap = hide_token(bootstrap)
+        usual = configured(bootstrap, settings, self._ready_address(), self._prometheus)
         return from_template(template, bootstrap, usual) if template else usual
 
     def _ready_address(self) -> str:

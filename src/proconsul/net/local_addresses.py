@@ -1,0 +1,47 @@
+"""Tells which IP addresses lead to this machine, or mean something else on every machine."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import TypeAlias
+
+IpAddress: TypeAlias = IPv4Address | IPv6Address
+
+_UNROUTED = (
+    "0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/96", "fe80::/10",
+    # The metadata services of AWS, Google and Alibaba that are outside the link-local ranges.
+    "fd00:ec2::/32", "fd20:ce::254/128", "100.100.100.200/32",
+)  # fmt: skip
+_NETWORKS = tuple(map(ip_network, _UNROUTED))
+
+
+def parse_ip(host: str) -> IpAddress | None:
+    """Returns one value for all spellings of an address, including IPv4-mapped ones; None for a name."""
+    try:
+        ip = ip_address(host)
+    except ValueError:
+        return None
+    return (ip.ipv4_mapped or IPv6Address(ip.packed)) if ip.version == 6 else ip
+
+
+@lru_cache(maxsize=1 << 15)  # a gateway asks for each instance at every change
+def is_routable(host: str) -> bool:
+    """Returns False for a name, and for a loopback, unspecified, link-local or metadata address."""
+    ip = parse_ip(host)
+    return ip is not None and not any(ip in network for network in _NETWORKS)
+
+
+def is_own(ip: IpAddress) -> bool:
+    """Returns True if the kernel routes the address to this machine. No packet is sent."""
+    if ip.is_loopback or ip.is_unspecified:
+        return True
+    family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        if ip.version == 4:  # otherwise the source would be the interface's first address
+            probe.bind((str(ip), 0))
+        probe.connect((str(ip), 9))  # with `ip_nonlocal_bind`, binding alone proves nothing
+        return parse_ip(probe.getsockname()[0]) == ip
+    return False
