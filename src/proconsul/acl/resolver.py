@@ -17,10 +17,10 @@ from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, U
 from proconsul.acl.token_rows import TokenRows, TokenSource
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, DownPolicy
-from proconsul.domain.acl.machine_tokens import GatewayAuthorizer, gateway_of
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.enrolment.token_owners import GatewayAuthorizer, gateway_of
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.workers import compute
 from proconsul.settings.acl import AclSettings

@@ -14,7 +14,6 @@ from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, TokenResolver
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
-from proconsul.domain.acl.gateways import announces_server
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
 from proconsul.domain.catalog.types import (
@@ -210,8 +209,6 @@ class Access:
             names.append(service.proxy.destination_service_name)
         for name in names:
             authorizer.require("service:write", name)
-        if announces_server(service):
-            authorizer.require("node:write", self._node)
         approved = raw_settings_of(existing.proxy) if existing else ()
         authorize_raw_settings(authorizer, raw_settings_of(service.proxy), approved)
         for check_id in dict.fromkeys(map(go_lower, check_ids)):

@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.machine_tokens import TokenOwner
 from proconsul.domain.base import raw_time
 from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, token_kinds
 from proconsul.domain.enrolment.token_ledger import token_row
+from proconsul.domain.enrolment.token_owners import TokenOwner
 from proconsul.domain.federation.membership import ListedMachine, ListedToken
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record

@@ -12,7 +12,7 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import check_ids, service_id_of
 from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity
-from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
+from proconsul.domain.acl.gateways import announces_server, gateway_denied, needs_existing_gateway
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition, UnknownIdError
 from proconsul.domain.catalog.types import MESH_GATEWAY
 from proconsul.domain.options import ServiceSpecificRequest
@@ -58,7 +58,7 @@ class GuardedRegistrations:
         for each in definitions:
             await access.require_service_write(each.token, each.service, check_ids(each))
             await access.require_alias_read(each.token, each.checks)
-            await self._check_gateway(each)
+            await self._check_role(each)
         defaults = {
             service_id_of(each): await registrations.central.fetch(each.service, each.token)
             for each in definitions
@@ -78,10 +78,12 @@ class GuardedRegistrations:
 
         await self._apply(change)
 
-    async def _check_gateway(self, definition: ServiceDefinition) -> None:
-        """Raises `PermissionDeniedError` for a mesh gateway that the token may not register."""
+    async def _check_role(self, definition: ServiceDefinition) -> None:
+        """Raises `PermissionDeniedError` for a mesh gateway or a server that the token may not register."""
         service, token = definition.service, definition.token
         authorizer = await self._access.authorizer(token)
+        if self._has_managed_ca and announces_server(service):
+            authorizer.require("node:write", self._node)
         if not needs_existing_gateway(
             service, self._node, authorizer, has_managed_ca=self._has_managed_ca
         ):

@@ -47,7 +47,7 @@ def needs_existing_gateway(
 
 
 def announces_server(service: NodeService) -> bool:
-    """Returns True for the row by which gateways and DNS find a server. It needs `node:write`, too."""
+    """Returns True for the row by which gateways find a server. With a managed CA it needs `node:write`."""
     return CONSUL_SERVICE in (go_lower(service.service), go_lower(service.id))
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 
-from proconsul.domain.acl.machine_tokens import owner_of
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Membership, Revoked
 
 

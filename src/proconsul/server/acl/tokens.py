@@ -14,9 +14,9 @@ from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import is_of_service, linked_policies, valid_policies
-from proconsul.domain.acl.machine_tokens import gateway_of
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.enrolment.token_owners import gateway_of
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods

@@ -80,7 +80,7 @@ class CatalogPermissions:
             names.append(service.proxy.destination_service_name)
         for name in names:
             self._authorizer.on_node(node).require("service:write", name)
-        if announces_server(service):
+        if self._has_managed_ca and announces_server(service):
             require(self.may_write_node(node), "node:write", node)
         # Queries ignore case, so an instance of `DB` gets requests for `db`, too.
         required = set(map(self._catalog.spelled, names))

@@ -102,6 +102,7 @@ def test_differences_name_the_objects_that_they_affect() -> None:
         "edge": c.NodeService(kind=c.MESH_GATEWAY, id="edge", service="edge", address="gw.example"),
         "other": c.NodeService(id="other", service="Edge"),
     }
+    tables.services["m"] = {"db": c.NodeService(id="db", service="db", address="::1")}
     match = kinds.ServiceRouteMatch(http=kinds.ServiceRouteHTTPMatch(path_regex="("))
     tables.config_entries["service-router", "web"] = kinds.ServiceRouterConfigEntry(
         name="web", routes=[kinds.ServiceRoute(match=match)]
@@ -124,6 +125,7 @@ def test_differences_name_the_objects_that_they_affect() -> None:
     found = {" ".join(title.split()[:3]): names for title, names in findings.differences.items()}
     assert found["Registering a mesh"] == found["A host name"] == ["service/edge on n"]
     assert found["A write needs"] == ["service/Edge", "service/edge"]
+    assert found["Gateways do not"] == ["service/db on m"]
     assert found["Levels in capitals"] == ["policy/loud"]
     assert found["A route with"] == ["service-router/web"]
     assert found["The web interface"] == ["setting ui_config.enabled"]
