@@ -24,6 +24,7 @@ from proconsul.agent.core import AgentCore
 from proconsul.agent.events import FiredEvent, UserEvents
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
+from proconsul.agent.self_check import SelfChecker
 from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
 from proconsul.agent.services.guarded import GuardedRegistrations
@@ -166,6 +167,9 @@ class Agent:
         )
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
+        self._self_checker = SelfChecker(
+            identity, core, self.tokens, self.local, leaves, self.scope
+        )
         self._certificate_reporter = CertificateReporter(
             identity.node_name, core, self.certificates.uses, leaves, self.scope
         )
@@ -258,6 +262,8 @@ class Agent:
             self.events.receive(event)
         if isinstance(event, QueryEvent):
             self._certificate_reporter.handle_query(event)
+            if self.settings.agent_ca.enabled:
+                self._self_checker.handle_query(event)
         if not isinstance(event, MemberEvent):
             return
         joined = event.kind is MemberEventKind.JOIN

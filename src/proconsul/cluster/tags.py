@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from proconsul import VERSION
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_members import server_of
+from proconsul.compat import capabilities
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.core.serf.roster import RECONNECT_TAG
 from proconsul.util.goduration import format_duration
@@ -33,6 +35,7 @@ def agent_tags(identity: Identity) -> dict[str, str]:
         "build": f"{identity.build}:",
         # Consul ignores this tag. Operators see in it who has been upgraded (`members -detailed`).
         "proconsul": VERSION,
+        capabilities.TAG: THIS_BUILD.capabilities.to_tag(),
         # An agent starts in legacy mode and changes when the whole cluster supports new ACLs.
         "acls": "1" if identity.acls_enabled else "0",
     }

@@ -23,6 +23,7 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
+from proconsul.domain.federation.server_names import is_server_name
 from proconsul.rpc.admission import Admission, Respond, decode_response
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
@@ -31,7 +32,16 @@ from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
-from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Routing
+from proconsul.rpc.table import (
+    Access,
+    Call,
+    Endpoint,
+    EndpointTable,
+    Method,
+    RequestT,
+    ResponseT,
+    Routing,
+)
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BusyError, client
@@ -112,6 +122,8 @@ class ForwardConfig(Struct, frozen=True):
     conns_per_client: int = Limits().rpc_max_conns_per_client
     """`limits.rpc_max_conns_per_client`, which other servers probably have, too. 0 or less is no limit."""
     blocking: BlockingLimits = BlockingLimits()
+    server_domain: str = ""
+    """The domain in the certificates of servers; empty if their names are not verified."""
 
     @property
     def queries_max(self) -> int:
@@ -202,12 +214,19 @@ class Forwarder:
         endpoint = self._table.find(name)
         if self.gate is not None:
             self.gate(endpoint.method, peer)
+        if endpoint.method.access is Access.SERVERS:
+            self._require_server(peer)
         self._server.request_limits.admit(endpoint.method, peer.address)
         respond = partial(self._respond, endpoint, peer)
         if self.interceptor is not None:
             admit = partial(self._admission.admit, endpoint.method, body, peer.address[0])
             return await self.interceptor(endpoint.method, body, peer, admit, respond)
         return await self._admission.admit(endpoint.method, body, peer.address[0], respond)
+
+    def _require_server(self, peer: PeerInfo) -> None:
+        domain = self._config.server_domain
+        if domain and not any(is_server_name(name, domain) for name in peer.dns_names):
+            raise errors.PermissionDeniedError("this call needs the certificate of a server")
 
     async def _respond(
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes

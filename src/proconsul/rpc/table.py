@@ -56,6 +56,8 @@ class Owner(Enum):
 class Access(Enum):
     """Which connections may call a method."""
 
+    SERVERS = auto()
+    """Only those with a server's certificate, wherever Raft demands one, too (ADR 7)."""
     AGENTS = auto()
     """Only ordinary connections, which need a certificate if the server verifies them."""
     INSECURE = auto()

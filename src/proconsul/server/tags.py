@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from proconsul.cluster.tags import agent_tags
-from proconsul.compat import capabilities
-from proconsul.compat.releases import THIS_BUILD
 from proconsul.server.config import ServerConfig
 
 RAFT_PROTOCOL = 3
@@ -23,7 +21,6 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         "port": str(config.addresses.rpc_advertise[1]),
         FEDERATION_STATES_FLAG: "1",
         INTENTION_ENTRIES_FLAG: "1",
-        capabilities.TAG: THIS_BUILD.capabilities.to_tag(),
     }
     if not wan and config.wan is not None:
         tags["wan_join_port"] = str(config.wan.memberlist.advertise[1])

@@ -34,6 +34,7 @@ ELSEWHERE = {
     "Subscription.Change",
     "Subscription.Poll",
     "Status.DialBack",
+    "Status.Inspect",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
     "Catalog.VirtualIPForService",

@@ -26,9 +26,9 @@ _DASH = "-"
 def show(parsed: Parsed) -> int:
     """Shows every datacenter as seen from the agent's server: reachable, or which hop on
     the way fails, why, what to do about it, and which services are affected.
-    The exit status is 0 if all are reachable in both directions, 1 if one is not, if
-    clocks differ, or if this datacenter cannot replicate the primary's data, and 2 if
-    the agent did not answer.
+    The exit status is 0 if all are reachable in both directions, their servers advance,
+    replicate and agree on the primary, and the clocks, certificates and tokens of all
+    listed machines are right. It is 1 otherwise, and 2 if the agent did not answer.
 
     $ proconsul federation status
     $ proconsul federation status -json
@@ -141,7 +141,7 @@ def _summary(row: DatacenterRow) -> list[str]:
         row.leader or _DASH,
         f"{alive} alive, {failed} failed" if failed else f"{alive} alive",
         _gateways(row.gateways),
-        row.hop or ", ".join(map(failing_part, row.problems)) or _DASH,
+        row.hop or ", ".join(map(failing_part, (*row.problems, *row.findings[:1]))) or _DASH,
     ]
 
 
@@ -157,7 +157,9 @@ def _gateways(gateways: Sequence[GatewayRow]) -> str:
 
 def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
     """`elsewhere` has the faults that are explained under another datacenter, with its name."""
-    failures = [row, *row.problems, *row.warnings]
+    reasons = {problem.reason for problem in row.problems}
+    findings = [finding for finding in row.findings if finding.reason not in reasons]
+    failures = [row, *row.problems, *findings, *row.warnings]
     lines: list[str] = []
     for failure in failures:
         if other := elsewhere.get(failure.fault):

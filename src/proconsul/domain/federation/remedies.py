@@ -19,6 +19,8 @@ WAN_ADDRESS, LAN_ADDRESS = "<WAN address>:<port>", "<LAN address>:<port>"
 SECRET, SECRET_FILE = "<SecretID>", "<file with the SecretID>"
 _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE
 """The arguments that only the operator knows. `SECRET` is printed by the preceding step."""
+NO_HELP, GONE = "that does not help", "it is gone for good"
+"""The conditions of a second attempt, and of giving up a machine or a datacenter."""
 
 
 class Action(StrEnum):
@@ -155,8 +157,8 @@ def allow_tcp(datacenter: str, source: str, destination: str) -> Remedy:
     return (Step(Action.ALLOW_TCP, datacenter, argv=(source, destination)),)
 
 
-def enrol_again(datacenter: str, node: str, role: str = "server") -> Remedy:
+def enrol_again(datacenter: str, node: str, roles: Sequence[str] = ()) -> Remedy:
     """Returns the remedy for a machine whose key the managed CA does not accept."""
-    flags = () if role == "server" else ("-role", role)
+    flags = [word for role in roles for word in ("-role", role)]
     argv = ("proconsul", "federation", "invite", datacenter, *flags, "-uses", "1")
     return (Step(Action.ENROL, datacenter, (node,), argv),)

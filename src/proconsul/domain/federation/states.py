@@ -98,6 +98,12 @@ class ServerClock(GoStruct, frozen=True, gc=False):
     unix_s: float = 0.0
 
 
+class InspectRequest(GoStruct, frozen=True, gc=False):
+    """Asks a server about its health. A quiet request is repeated often, and accepts older results."""
+
+    is_quiet: bool = False
+
+
 class DialBackRequest(GoStruct, frozen=True, gc=False):
     """Asks a server to connect to the caller through the gateways. The response is a cause, or ""."""
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -28,6 +29,16 @@ async def problems(context: ServerContext, replicators: Mapping[str, Replicator]
         context.primary_appeared.fire()
         await gather_in_order(*(loop.round_ended.wait(RETRY_S) for loop in failed))
     return {kind: loop.status.problem for kind, loop in replicators.items() if loop.status.problem}
+
+
+def by_reason(reasons: Mapping[str, str]) -> dict[str, list[str]]:
+    """Returns the kinds for each distinct reason, given the result of `problems`."""
+    kinds: dict[str, list[str]] = {}
+    # Other errors, such as an unknown token, are only consequences of a foreign primary.
+    foreign = next((text for text in reasons.values() if is_error(text, ForeignPrimaryError)), "")
+    for kind in sorted(reasons):
+        kinds.setdefault(foreign or reasons[kind], []).append(kind)
+    return kinds
 
 
 def replication(context: ServerContext, replicators: Mapping[str, Replicator]) -> Subsystem:

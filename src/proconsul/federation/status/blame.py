@@ -13,6 +13,8 @@ from proconsul.federation.status.causes import Cause, Failure
 GATEWAY, SERVERS, CERTIFICATE, REPLICATION = "gateway", "servers", "certificate", "replication"
 GOSSIP_KEY, CLOCK = "gossip-key", "clock"
 """These two have no datacenter, because a difference does not show which side is wrong."""
+HEALTH = "health"
+"""A finding that is not about a route. Its cause takes the place of the datacenter."""
 DATACENTER = "datacenter"
 """The part is not known."""
 

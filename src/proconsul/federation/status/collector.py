@@ -39,7 +39,7 @@ async def gather(
         server.domain, server.dialer, server.connect, deadline, server.is_silent
     )
     names = {state.datacenter for state in server.states}
-    names |= {server.datacenter, server.primary_datacenter}
+    names |= {server.datacenter, server.primary_datacenter, *server.listed}
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
     parts = {
@@ -57,7 +57,7 @@ async def gather(
         datacenters=tuple(rows),
         datacenter=server.datacenter,
         leader=server.is_leader,
-        healthy=all(row.reachable and not row.problems for row in rows),
+        healthy=all(row.reachable and not (row.problems or row.findings) for row in rows),
         route=server.locator.describe() if server.locator else "mesh gateways are not used",
         replication=replication_row(server.replication) if server.replication else None,
     )

@@ -31,6 +31,7 @@ from proconsul.federation.status.diagnosis import (
     own_gateway,
     registered_fault,
 )
+from proconsul.federation.status.health.verdict import inspect_all, with_findings
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
 from proconsul.federation.status.reports import Probe
 from proconsul.federation.status.rows import gateway_row, state_summary, unusable_gateways
@@ -45,7 +46,7 @@ from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, DialStage
-from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.util.address import host_port
 
 RowT = TypeVar("RowT", bound=WarningRow | MemberRow | GatewayRow | DatacenterRow)
@@ -103,6 +104,16 @@ class DatacenterStatus:
 
     async def report(self, home: DatacenterStatus) -> DatacenterRow:
         """Returns the row, after the probes that depend on the first results."""
+        members, server = self._members, self._server
+        reached = [m for m, outcome in zip(members, self._servers, strict=True) if outcome.is_ok]
+        gateway = next((g for g, o in self._through.items() if o.is_ok and o.banner), None)
+        row, results = await gather_in_order(
+            self._routes_row(home), inspect_all(server, self._prober, self._name, reached, gateway)
+        )
+        are_current = bool(members) and all(member.serves_inspections for member in members)
+        return with_findings(row, server.beliefs(), results, expects_leader=are_current)
+
+    async def _routes_row(self, home: DatacenterStatus) -> DatacenterRow:
         calls: list[Coroutine[Any, Any, Any]] = [
             self._ask_directly(),
             self._return_route(home),

@@ -139,6 +139,7 @@ def reports(
                 Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
                 for method, own in shared.items()
             ),
+            Endpoint(methods.STATUS_INSPECT, Cost.EVERYBODY, reporter.inspect, needs_token=False),
             # These have to work while tokens do not, and reveal no addresses.
             Endpoint(methods.STATUS_CLOCK, Cost.POINT, clock, needs_token=False),
             Endpoint(

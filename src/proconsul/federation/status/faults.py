@@ -14,6 +14,7 @@ from proconsul.domain.catalog.types import CRITICAL, MESH_GATEWAY, SERF_CHECK_ID
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.remedies import (
     LAN_ADDRESS,
+    NO_HELP,
     SECRET_FILE,
     WAN_ADDRESS,
     Action,
@@ -212,12 +213,12 @@ def clock_skew(ours: tuple[str, str], theirs: tuple[str, str], ahead_s: float) -
     )
 
 
-def renew(datacenter: str, node: str, role: str = "server") -> Remedy:
-    """Returns the remedy for a machine whose certificate from the managed CA is not accepted."""
+def renew(datacenter: str, node: str) -> Remedy:
+    """Returns the remedy for a server whose certificate from the managed CA is not accepted."""
     return (
         Step(Action.SET_CLOCK, datacenter, (node,)),
         *wait("certificates are renewed automatically"),
-        *provided("that does not help", enrol_again(datacenter, node, role)),
+        *provided(NO_HELP, enrol_again(datacenter, node)),
     )
 
 

@@ -91,7 +91,7 @@ class FederationProber:
     ) -> None:
         """`is_silent(datacenter)` returns True if calls to it are not sent at present."""
         self._domain, self._dialer, self._connect = domain, dialer, connect
-        self._deadline, self._is_silent = deadline, is_silent
+        self.deadline, self._is_silent = deadline, is_silent
         self._slots = asyncio.Semaphore(PROBES_MAX)
 
     async def server(self, to: Destination, *, reads_clock: bool = False) -> ProbeOutcome:
@@ -124,7 +124,7 @@ class FederationProber:
         """Returns the WAN addresses from which our gateway gets no banner, although others send one."""
         calls = [self._banner(gateway, datacenter, banner_node_at(*address)) for address in remote]
         banners = await run_concurrently("federation-status", calls)
-        if not any(banners) or asyncio.get_running_loop().time() >= self._deadline:
+        if not any(banners) or asyncio.get_running_loop().time() >= self.deadline:
             return []
         return [address for address, banner in zip(remote, banners, strict=True) if not banner]
 
@@ -134,18 +134,26 @@ class FederationProber:
         """Returns why `node` cannot connect to us. None means that it can, or is too old to try."""
         request = encode(DialBackRequest(our_datacenter, our_node))
         try:
-            async with asyncio.timeout_at(self._deadline), self._slots:
-                stream = await self._dial(gateway, datacenter, node, self._deadline)
-                try:
-                    client = RpcClientStream(cast(PushStream, stream))
-                    cause = decode(await client.call(methods.STATUS_DIAL_BACK.name, request), str)
-                finally:
-                    stream.abort()
+            body = await self.call_through(
+                gateway, datacenter, node, methods.STATUS_DIAL_BACK.name, request
+            )
+            cause = decode(body, str)
             return Cause(cause) if cause else None
         except RemoteError:
             return None
         except (ProconsulError, TimeoutError, ValueError):
             return Cause.RPC
+
+    async def call_through(
+        self, gateway: Gateway, datacenter: str, node: str, method: str, body: bytes
+    ) -> bytes:
+        """Calls `node`, or any server, through one gateway. Raises `ProconsulError` or `TimeoutError`."""
+        async with asyncio.timeout_at(self.deadline), self._slots:
+            stream = await self._dial(gateway, datacenter, node, self.deadline)
+            try:
+                return await RpcClientStream(cast(PushStream, stream)).call(method, body)
+            finally:
+                stream.abort()
 
     async def _dial(self, gateway: Gateway, datacenter: str, node: str, until: float) -> Stream:
         assert self._connect is not None, "there are no gateways without federation"
@@ -221,7 +229,7 @@ class FederationProber:
         return SILENT_S if self._is_silent(datacenter) else PROBE_S
 
     def _until(self, timeout_s: float) -> float:
-        return min(self._deadline, asyncio.get_running_loop().time() + timeout_s)
+        return min(self.deadline, asyncio.get_running_loop().time() + timeout_s)
 
 
 async def _ping_once(

@@ -7,21 +7,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
-from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.remedies import (
     Remedy,
     investigate,
     remedy_text,
 )
-from proconsul.domain.federation.states import DialBackRequest
+from proconsul.domain.federation.states import DialBackRequest, InspectRequest, ServerReport
+from proconsul.domain.golang.json import to_json
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.primary.following import RETRY_S, problems
+from proconsul.federation.primary.following import RETRY_S, by_reason, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.status_report import FederationStatus, ReplicationProblem
@@ -41,6 +43,10 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
 
+if TYPE_CHECKING:
+    from proconsul.federation.status.health.inspection import Inspector
+
+_INSPECTION = "proconsul.federation.status.health.inspection"
 DIAL_BACK_FRESH_S = 1.0
 
 
@@ -83,10 +89,24 @@ class StatusReporter:
     async def probe(self, *, is_quiet: bool = False) -> FederationStatus:
         """Probes all datacenters. Quiet probes change no routes and log nothing, so they can be repeated."""
         deadline = asyncio.get_running_loop().time() + STATUS_S
+        await load(_INSPECTION)
         await load("proconsul.federation.status.collector")
         from proconsul.federation.status.collector import gather
 
         return await gather(self._vantage(is_quiet=is_quiet), list(self._servers()), deadline)
+
+    async def inspect(self, request: InspectRequest, _call: Call) -> ServerReport:
+        """Returns this server's part in the report of another one."""
+        await load(_INSPECTION)
+        inspection = await self._inspector.inspect(is_quiet=request.is_quiet)
+        return ServerReport(to_json(inspection).decode())
+
+    @cached_property
+    def _inspector(self) -> Inspector:
+        from proconsul.federation.status.health.inspection import Inspector
+
+        locator = self._federation.locator if self._federation else None
+        return Inspector(self._context, self._network, locator, self._replicators)
 
     async def dial_back(self, request: DialBackRequest, _call: Call) -> str:
         """Returns the cause for which our gateways do not lead to the requesting server, or "".
@@ -135,6 +155,10 @@ class StatusReporter:
             replication=None if identity.is_primary else replicator.status,
             replication_token=context.config.replication_token(),
             publishing_error=self._publisher.last_error,
+            listed={row.datacenter for row in context.membership.refresh().members()},
+            beliefs=lambda: self._inspector.beliefs(),  # noqa: PLW0108 - it is loaded on demand
+            send=self._routes.send,
+            is_quiet=is_quiet,
         )
 
     def _servers(self) -> Iterator[WanServer]:
@@ -144,7 +168,14 @@ class StatusReporter:
             meta = server_of(member)
             if meta and (meta.datacenter == self._context.datacenter) == (meta.name == meta.node):
                 status, reports = member.status.name.lower(), meta.has(Capability.REPORTS)
-                yield WanServer(meta.node, meta.datacenter, meta.address, status, reports)
+                yield WanServer(
+                    meta.node,
+                    meta.datacenter,
+                    meta.address,
+                    status,
+                    reports,
+                    meta.has(Capability.MEMBERSHIP),
+                )
 
     async def _replication_problems(self, token: str) -> list[ReplicationProblem] | None:
         """Returns None in the primary, and if the leader runs Consul and cannot report."""
@@ -167,11 +198,7 @@ class StatusReporter:
 
 def _by_reason(reasons: Mapping[str, str], datacenter: str) -> list[ReplicationProblem]:
     """Returns one row for each distinct reason, given the reason of each kind."""
-    kinds: dict[str, list[str]] = {}
-    # Other errors, such as an unknown token, are only consequences of a foreign primary.
-    foreign = next((text for text in reasons.values() if is_error(text, ForeignPrimaryError)), "")
-    for kind in sorted(reasons):
-        kinds.setdefault(foreign or reasons[kind], []).append(kind)
+    kinds = by_reason(reasons)
     return [_problem(names, text, remedy_for(text, datacenter)) for text, names in kinds.items()]
 
 

@@ -67,6 +67,8 @@ class DatacenterProbe(Probe, frozen=True):
     """The datacenter's own gateways. They are asked directly only if one of ours is silent."""
     problems: tuple[Probe, ...] = ()
     """What stops calls although the servers are reachable."""
+    findings: tuple[Probe, ...] = ()
+    """Invalid credentials, stalled servers and disagreements."""
 
     def outbound_faults(self) -> list[Probe]:
         """Returns what stops calls towards the datacenter."""
@@ -90,6 +92,37 @@ class Status(ReportRecord, frozen=True):
     def towards(self, datacenter: str) -> DatacenterProbe | None:
         """Returns None if the server does not know the datacenter."""
         return next((row for row in self.datacenters if row.datacenter == datacenter), None)
+
+
+class TrustedKeys(ReportRecord, frozen=True):
+    """The IDs of roots, or the fingerprints of gossip keys."""
+
+    used: str
+    accepted: tuple[str, ...]
+
+
+class Beliefs(ReportRecord, frozen=True):
+    """What one server believes about the federation."""
+
+    datacenter: str
+    node: str
+    primary: str
+    epoch: int = 0
+    cluster_id: str = ""
+    gateways: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """WAN addresses by datacenter, including its own. It is empty exactly if gateways are not used."""
+    roots: dict[str, TrustedKeys] = field(default_factory=dict)
+    gossip_keys: TrustedKeys | None = None
+    revocations: str = ""
+    """A digest of all revocations and removals."""
+
+
+class Inspection(ReportRecord, frozen=True):
+    """The response of `Status.Inspect`."""
+
+    beliefs: Beliefs
+    is_leader: bool
+    findings: tuple[Probe, ...]
 
 
 class RegisteredGateway(ReportRecord, frozen=True):

@@ -111,7 +111,7 @@ class FederationStatus(Status, frozen=True):
     datacenter: str
     leader: bool
     healthy: bool
-    """True if every datacenter is reachable without problems, and replication has none."""
+    """True if every datacenter is reachable without problems and findings, and replication works."""
     route: str
     replication: ReplicationRow | None = None
     """None in the primary."""
@@ -123,7 +123,7 @@ class FederationStatus(Status, frozen=True):
     def all_remedies(self) -> Iterator[Remedy]:
         """Yields the remedies of the rows, those of our own datacenter first."""
         for row in sorted(self.datacenters, key=lambda row: not row.local):
-            parts = row, *row.problems, *row.servers, *row.warnings
+            parts = *row.findings, row, *row.problems, *row.servers, *row.warnings
             yield from (part.steps for part in parts if part.steps)
         if self.replication:
             yield from (problem.steps for problem in self.replication.problems or ())

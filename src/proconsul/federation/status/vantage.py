@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from msgspec import Struct
 
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import FederationState
+from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc.caller import RpcCaller
-from proconsul.rpc.dialer import Dialer
+from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.server.replication.replicator import ReplicationStatus
 
 
@@ -24,6 +25,7 @@ class WanServer(Struct, frozen=True):
     address: tuple[str, int]
     status: str
     serves_reports: bool = False
+    serves_inspections: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,3 +57,9 @@ class Vantage:
     replication_token: str = field(repr=False)
     publishing_error: str
     """The primary's last error when we published our gateways there; "" if it accepted them."""
+    listed: Collection[str]
+    """The datacenters of the membership record."""
+    beliefs: Callable[[], Beliefs]
+    send: Callable[[Destination, str, bytes, float], Awaitable[bytes]]
+    """Calls one server, on the connection that all calls share."""
+    is_quiet: bool

@@ -155,6 +155,11 @@ class LeafManager:
             (entry.cert, entry.signer) for entry in entries if entry.cert and entry.cert.service
         ]
 
+    def count_invalid(self) -> int:
+        """Returns how many of the leaves that somebody watches are expired or not yet valid."""
+        now, entries = self._wall(), self._entries.values()
+        return sum(1 for entry in entries if entry.waiting and entry.validity.fault(now))
+
     def seed(self, request: LeafRequest, cert: IssuedCert, authorities: list[str]) -> None:
         """Begin with a leaf that AutoEncrypt brought, key included.
 

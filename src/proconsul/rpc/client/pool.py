@@ -17,7 +17,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
-from proconsul.rpc.client.connection import PooledConnection
+from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
 from proconsul.rpc.etag import TaggedRead
@@ -159,6 +159,15 @@ class ConnectionPool:
             log.debug("pinging server failed: server=%s error=%s", to.node, error)
             return False
         return True
+
+    async def probe(self, to: Destination, deadline: float) -> None:
+        """Pings the server on a connection of its own. Raises `ProconsulError` or `TimeoutError`."""
+        stream = await self._dialer.dial(to, Purpose.RPC_SINGLE, deadline)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await RpcClientStream(cast(PushStream, stream)).call("Status.Ping", b"\x80")
+        finally:
+            stream.abort()
 
     async def is_responsive(self, to: Destination, deadline: float) -> bool:
         """Returns True if the server answers a ping, or sends other bytes behind which the answer waits."""

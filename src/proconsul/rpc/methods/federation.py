@@ -8,7 +8,7 @@ from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.removal import Removal, RemovalRequest
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, Routing, write
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Access, Method, Owner, Routing, write
 
 # fmt: off
 # Each datacenter publishes its state again after a promotion.
@@ -29,6 +29,8 @@ FEDERATION_LAST_KNOWN = Method("Federation.LastKnown", h.LastKnownRequest, h.Las
 FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, Routing.HERE)
 INTERNAL_SERVER_DETAILS = Method("Internal.ServerDetails",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
+STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Routing.HERE,
+    access=Access.SERVERS, is_rate_limited=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True)

@@ -22,6 +22,7 @@ from proconsul.domain.federation.states import FederationState
 from proconsul.federation.status import probe as status_probe
 from proconsul.federation.status.causes import Cause, Failure
 from proconsul.federation.status.collector import gather
+from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.status.status_report import (
     FederationStatus,
     ProblemRow,
@@ -96,6 +97,10 @@ class Looker:
             "is_silent": lambda datacenter: datacenter == self.silent,
             "join_errors": {},
             "applicants": (),
+            "listed": (),
+            "send": None,
+            "is_quiet": False,
+            "beliefs": lambda: Beliefs(self.datacenter, self.node, self.primary_datacenter),
             "replication_token": "secret" if self.has_replication_token else "",
         }
         same = {name: getattr(self, name) for name in Vantage.__slots__ if name not in special}

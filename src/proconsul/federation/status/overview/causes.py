@@ -7,6 +7,7 @@ that only the whole matrix shows to be the same, as Alertmanager's inhibition ru
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import NamedTuple
 
 from msgspec import field
@@ -14,10 +15,21 @@ from msgspec import field
 from proconsul.domain.base import ReportRecord
 from proconsul.federation.status import blame
 from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.overview import matrix_rows as rows
 from proconsul.federation.status.overview.findings import Freshness, Problem, State, worst
 
 _LINK, _VIEW = "link", "view"
+_FOLLOW_A_CUT = {
+    f"{blame.HEALTH}/{finding}"
+    for finding in (
+        Finding.GATEWAYS_DIFFER,
+        Finding.ROOTS_DIFFER,
+        Finding.GOSSIP_KEY,
+        Finding.UNCHECKED,
+        Finding.MACHINE_LOCKED_OUT,
+    )
+}
 _TITLES = {
     blame.GATEWAY: "The route through a gateway of {} fails",
     blame.SERVERS: "Servers of {} do not answer",
@@ -25,6 +37,7 @@ _TITLES = {
     blame.REPLICATION: "{} cannot replicate",
     blame.GOSSIP_KEY: "The gossip keys differ",
     blame.CLOCK: "The clocks differ",
+    blame.HEALTH: "A health check fails: {}",
     _LINK: "{} do not reach each other",
     _VIEW: "{} does not report",
 }
@@ -152,6 +165,8 @@ def _consequences(
         yield from ((vague, cause) for cause in (*known, *outgoing) if cause)
         if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}", ""):
             yield f"{blame.REPLICATION}/{name}", cut
+    findings = [fault for fault in nodes if fault in _FOLLOW_A_CUT]
+    yield from product(findings, cuts.values())
     yield from _mutual_blame(cuts, nodes)
 
 

@@ -135,7 +135,7 @@ def _datacenter(
         servers, gateways = _unobserved(name, observation)
     replication, last_seen = _replication(observation), observation.last_seen
     return rows.Datacenter(
-        *_finding(observation, probe, (*servers, *gateways, *replication)),
+        *_finding(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
         name=name,
         view=observation.view,
         seen_from=probe_report.status.node if probe_report else "",
@@ -181,8 +181,12 @@ def _replication(observation: Observation) -> list[rows.MatrixReplication]:
 
 
 def _finding(
-    observation: Observation, probe: DatacenterProbe | None, parts: Sequence[rows.MatrixRow]
+    observation: Observation,
+    probe: DatacenterProbe | None,
+    parts: Sequence[rows.MatrixRow],
+    outside: DatacenterProbe | None,
 ) -> rows.Finding:
+    """`outside` is our datacenter's probe, which has also compared the beliefs of both."""
     if probe and not probe.reachable:
         return State.UNKNOWN if probe.cause in _NEAR_CAUSES else State.FAILS, Problem.of(probe)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
@@ -191,6 +195,8 @@ def _finding(
         for row in observation.probe_report.status.datacenters:
             if own := [fault for fault in row.problems if fault.inbound or row is probe]:
                 return State.DEGRADED, Problem.of(own[0])
+    if outside and outside.findings:
+        return State.DEGRADED, Problem.of(outside.findings[0])
     if probe and observation.view in {Freshness.LIVE, Freshness.LIMITED}:
         return rows.WORKS
     is_lost = observation.view is Freshness.UNREACHABLE and probe is None

@@ -1,0 +1,111 @@
+"""Tries this agent's certificate and tokens when its leader asks (`domain.federation.self_check`)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from proconsul.agent.core import AgentCore
+from proconsul.agent.local_state import LocalState
+from proconsul.agent.tokens import AgentTokens
+from proconsul.cluster.identity import Identity
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.types import MESH_GATEWAY
+from proconsul.domain.errors import DomainError, NoServersError
+from proconsul.domain.federation.self_check import ERROR_CHARS_MAX, QUERY, SELF_CHECK_S, SelfCheck
+from proconsul.gossip.core.serf import QueryEvent
+from proconsul.mesh.ca.leaf import LeafManager
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.util.errors import ProconsulError
+
+PAUSE_S = 0.2
+WAITING_MAX = 32
+"""These limit the work, since every member of the pool can send queries."""
+SERVERS_MAX = 3
+
+
+class SelfChecker:
+    """The checks of one agent with the managed CA."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        core: AgentCore,
+        tokens: AgentTokens,
+        local: LocalState,
+        leaves: LeafManager,
+        scope: TaskScope,
+    ) -> None:
+        self._identity, self._core, self._tokens = identity, core, tokens
+        self._local, self._leaves, self._scope = local, leaves, scope
+        self._shared = SingleFlight.of_task("self-check", self._check, scope.spawn, PAUSE_S)
+        self._waiting = 0
+
+    def handle_query(self, query: QueryEvent) -> None:
+        """Responds in a task, if the query asks for a check."""
+        if query.name == QUERY and self._waiting < WAITING_MAX and not self._scope.closed:
+            self._waiting += 1
+            _ = self._scope.spawn("self-check-query", self._respond(query))
+
+    async def _respond(self, query: QueryEvent) -> None:
+        try:
+            self._core.lan.respond(query, msgspec.msgpack.encode(await self._shared))
+        finally:
+            self._waiting -= 1
+
+    async def _check(self) -> SelfCheck:
+        from proconsul.pki.certificates import facts_of  # agents without TLS never load X.509
+
+        assert self._core.tls is not None
+        now_s, validity = time.time(), facts_of(self._core.tls.certificate_pem).validity
+        found = SelfCheck(now_s, validity.fault(now_s), bad_leaves=self._leaves.count_invalid())
+        try:
+            async with asyncio.timeout(SELF_CHECK_S):
+                await self._connect()
+                bad = {
+                    kind
+                    for kind, secret, permits in self._uses()
+                    if not await self._allows(secret, permits)
+                }
+        except (ProconsulError, TimeoutError) as error:
+            return replace(found, rpc_error=str(error)[:ERROR_CHARS_MAX] or "timeout")
+        return replace(found, bad_tokens=tuple(sorted(bad)))
+
+    async def _connect(self) -> None:
+        """Opens a new connection, because TLS has verified the open ones only when they began."""
+        known = self._core.router.servers(self._identity.datacenter)
+        others = [server for server in known if server.node != self._identity.node_name]
+        if not (servers := (others or known)[:SERVERS_MAX]):
+            raise NoServersError
+        clock = asyncio.get_running_loop().time
+        for server in servers[:-1]:
+            with suppress(ProconsulError, TimeoutError):
+                await self._core.pool.probe(
+                    server.destination, clock() + SELF_CHECK_S / SERVERS_MAX
+                )
+                return
+        await self._core.pool.probe(servers[-1].destination, clock() + SELF_CHECK_S)
+
+    def _uses(self) -> Iterator[tuple[str, str, Callable[[Authorizer], bool]]]:
+        """Yields the kind and the secret of each token, with a permission that it cannot do without."""
+        tokens, node = self._tokens, self._identity.node_name
+        yield "agent", tokens.agent, lambda authorizer: authorizer.node_write(node)
+        if tokens.dns:
+            yield "dns", tokens.dns, lambda authorizer: authorizer.node_read(node)
+        if tokens.replication:
+            yield "replication", tokens.replication, lambda authorizer: authorizer.acl_write()
+        for service in list(self._local.services().values()):
+            if service.kind == MESH_GATEWAY and (token := self._local.service_token(service.id)):
+                yield "gateway", token, lambda authorizer: authorizer.node_read(node)
+
+    async def _allows(self, secret: str, permits: Callable[[Authorizer], bool]) -> bool:
+        try:
+            return permits(await self._core.acl.resolve(secret))
+        except DomainError:
+            return False

@@ -1,0 +1,97 @@
+"""Compares what two servers believe about the federation. There is no I/O here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    Remedy,
+    investigate,
+    look_there,
+    provided,
+    wait,
+)
+from proconsul.federation.status import faults
+from proconsul.federation.status.health.findings import Finding
+from proconsul.federation.status.reports import Beliefs, Probe
+
+
+def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
+    """Yields the disagreements that stop calls, or that let denied ones pass."""
+    yield from _gossip_keys(ours, theirs)
+    # Without gateways, datacenters in one WAN pool may each be their own primary, and share no data.
+    is_same_mesh = ours.cluster_id and ours.cluster_id == theirs.cluster_id
+    if not (ours.gateways or is_same_mesh or ours.primary == theirs.primary):
+        return
+    if (ours.primary, ours.epoch) != (theirs.primary, theirs.epoch):
+        yield _primaries(ours, theirs)
+    if ours.revocations != theirs.revocations:
+        reason = (
+            f"the servers {_name(ours)} and {_name(theirs)} know different revocations or removals"
+        )
+        yield Finding.REVOCATIONS_DIFFER.row(reason, _await_exchange(theirs.datacenter))
+    for owner, other in ((ours, theirs), (theirs, ours)):
+        yield from _gateways(owner, other)
+        yield from _roots(owner, other)
+
+
+def dials_old_address(caller: Beliefs, target: Beliefs) -> bool:
+    """Returns True if all addresses that `caller` has for the gateways of `target` are outdated."""
+    actual, believed = (set(side.gateways.get(target.datacenter, ())) for side in (target, caller))
+    return bool(actual and believed) and actual.isdisjoint(believed)
+
+
+def _name(server: Beliefs) -> str:
+    return f"{server.node}.{server.datacenter}"
+
+
+def _await_exchange(datacenter: str) -> Remedy:
+    return wait("servers exchange this automatically") + provided(NO_HELP, look_there(datacenter))
+
+
+def _primaries(ours: Beliefs, theirs: Beliefs) -> Probe:
+    older, newer = sorted((theirs, ours), key=lambda side: side.epoch)
+    views = ", but ".join(
+        f"{_name(s)} follows {s.primary} (epoch {s.epoch})" for s in (ours, theirs)
+    )
+    remedy = _await_exchange(older.datacenter)
+    if older.epoch == newer.epoch:
+        edit = "give all servers the same `primary_datacenter`, and restart them"
+        remedy = wait("a promotion spreads automatically") + provided(NO_HELP, investigate(edit))
+    if ours.primary != theirs.primary == theirs.datacenter:
+        reason = f"there are two primaries, and the changes in one of them will be lost: {views}"
+        return Finding.TWO_PRIMARIES.row(reason, remedy)
+    return Finding.PRIMARY_DIFFERS.row(f"the servers disagree about the primary: {views}", remedy)
+
+
+def _gateways(owner: Beliefs, other: Beliefs) -> Iterator[Probe]:
+    name = owner.datacenter
+    if name != other.datacenter and dials_old_address(other, owner):
+        actual, believed = (" and ".join(side.gateways[name]) for side in (owner, other))
+        yield Finding.GATEWAYS_DIFFER.row(
+            f"the gateways of {name} are at {actual}, but {other.datacenter} dials {believed}",
+            _await_exchange(other.datacenter),
+        )
+
+
+def _roots(owner: Beliefs, other: Beliefs) -> Iterator[Probe]:
+    for use, own in owner.roots.items():
+        if use in other.roots and own.used not in other.roots[use].accepted:
+            yield Finding.ROOTS_DIFFER.row(
+                f"certificates for {use} in {owner.datacenter} are signed under the root {own.used[:17]}, "
+                f"which {_name(other)} does not trust",
+                _await_exchange(
+                    owner.datacenter if other.datacenter == other.primary else other.datacenter
+                ),
+            )
+
+
+def _gossip_keys(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
+    own, other = ours.gossip_keys, theirs.gossip_keys
+    if own and other and not (own.used in other.accepted and other.used in own.accepted):
+        failure = faults.gossip_keys_differ(ours.datacenter, theirs.datacenter, ours.primary)
+        keys = f"{own.used} on {_name(ours)} and {other.used} on {_name(theirs)}"
+        yield Finding.GOSSIP_KEY.row(
+            f"{failure.reason}: the keys' fingerprints are {keys}", failure.remedy
+        )

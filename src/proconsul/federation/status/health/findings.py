@@ -1,0 +1,37 @@
+"""The faults that `federation status` finds apart from those of routes."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from proconsul.domain.federation.remedies import Remedy, remedy_text
+from proconsul.federation.status.blame import HEALTH
+from proconsul.federation.status.reports import Probe
+
+
+class Finding(StrEnum):
+    """The values are causes in the JSON output."""
+
+    STALLED = "server-stalled"
+    REPLICATION = "replication"
+    AUTHORITY_INVALID = "authority-invalid"
+    MACHINE_SILENT = "machine-silent"
+    MACHINE_LOCKED_OUT = "machine-locked-out"
+    MACHINE_TOKEN = "machine-token"
+    MACHINE_GATEWAY = "machine-gateway"
+    LEAF_INVALID = "leaf-invalid"
+    CLOCK_SKEW = "clock-skew"
+    TWO_PRIMARIES = "two-primaries"
+    PRIMARY_DIFFERS = "primary-differs"
+    GATEWAYS_DIFFER = "gateways-differ"
+    ROOTS_DIFFER = "roots-differ"
+    REVOCATIONS_DIFFER = "revocations-differ"
+    GOSSIP_KEY = "gossip-key"
+    UNCHECKED = "not-checked"
+
+    def row(self, reason: str, remedy: Remedy) -> Probe:
+        """Returns the row of the report."""
+        text, fault = remedy_text(remedy), f"{HEALTH}/{self}"
+        return Probe(
+            part=HEALTH, cause=self.value, reason=reason, remedy=text, steps=remedy, fault=fault
+        )

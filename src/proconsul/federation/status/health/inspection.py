@@ -1,0 +1,163 @@
+"""`Status.Inspect`: what this server believes about the federation, and the faults that only it can see.
+
+Only servers may ask. They need no token, because the diagnosis has to work while tokens do not.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from proconsul.domain.enrolment.agent_ca import AGENT_CA
+from proconsul.domain.federation import remedies
+from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
+from proconsul.domain.federation.states import addresses, usable
+from proconsul.federation.primary.following import by_reason, problems
+from proconsul.federation.status.health.findings import Finding
+from proconsul.federation.status.health.roll_call import roll_call
+from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
+from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.pki.certificates import facts_of
+from proconsul.runtime.scope import gather_in_order
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.server.context import ServerContext
+from proconsul.server.operator.census import AGENTS_PER_S
+from proconsul.server.replication.fingerprint import federation_fingerprint
+from proconsul.server.replication.replicator import Replicator, remedy_for
+from proconsul.server.stall import DISK_FULL
+from proconsul.util.address import host_port
+
+if TYPE_CHECKING:
+    from proconsul.federation.transport.locator import GatewayLocator
+    from proconsul.server.network import ServerNetwork
+
+QUIET_FRESH_S = 10.0
+"""The matrix is made every second, and accepts a roll call of this age."""
+
+
+class Inspector:
+    """`locator` is None without mesh gateways."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        network: ServerNetwork,
+        locator: GatewayLocator | None,
+        replicators: Callable[[], Mapping[str, Replicator]],
+    ) -> None:
+        self._context, self._network, self._locator = context, network, locator
+        self._replicators, self._authority = replicators, CertificateAuthority(context)
+        self._roll_call = SingleFlight.of_task(
+            "roll-call", lambda: roll_call(context, network.gossip.lan), context.spawn, 0.0
+        )
+
+    async def inspect(self, *, is_quiet: bool) -> Inspection:
+        """The leader also checks its datacenter's CAs, machines and replication. Raises `ProconsulError`."""
+        context, found = self._context, list(self._stall())
+        if is_leader := context.is_leader:
+            machines, replication = await gather_in_order(
+                self._machines(is_quiet), self._replication(is_quiet)
+            )
+            found += (*self._authorities(), *replication, *machines)
+        return Inspection(self.beliefs(), is_leader, tuple(found))
+
+    def beliefs(self) -> Beliefs:
+        """Returns what this server would act on."""
+        context, wan = self._context, self._network.gossip.wan
+        record, identity = context.membership.refresh(), context.config.identity
+        keys = tuple(map(_fingerprint, wan.keyring.keys)) if wan and wan.keyring else ()
+        ended = sorted({*record.revocations, *record.roles.removed})
+        return Beliefs(
+            datacenter=identity.datacenter,
+            node=identity.node_name,
+            primary=identity.primary_datacenter,
+            epoch=record.roles.latest.epoch,
+            cluster_id=federation_fingerprint(context.store).cluster_id,
+            gateways=self._gateways(),
+            roots=dict(self._roots()),
+            gossip_keys=TrustedKeys(keys[0], keys) if keys else None,
+            revocations=_fingerprint("\n".join(ended).encode()),
+        )
+
+    def _gateways(self) -> dict[str, tuple[str, ...]]:
+        if (locator := self._locator) is None:
+            return {}
+        context = self._context
+        names = {state.datacenter for state in context.store.federation.all().value}
+        found = {name: tuple(map(str, locator.last_registered(name))) for name in sorted(names)}
+        own = addresses(usable(context.store.catalog.mesh_gateways().value), wan=True)
+        return found | {context.datacenter: tuple(map(host_port, own))}
+
+    def _roots(self) -> Iterator[tuple[str, TrustedKeys]]:
+        roots, signer = self._context.store.connect.roots().value, self._authority.signer()
+        if signer and (root := signer.root_in(roots)):
+            yield "the mesh", TrustedKeys(root.id, tuple(row.id for row in roots))
+        if (trust := self._context.membership.current.trust).roots:
+            yield (
+                "agents",
+                TrustedKeys(trust.signing_root.key_id, tuple(row.key_id for row in trust.roots)),
+            )
+
+    def _stall(self) -> Iterator[Probe]:
+        context, node = self._context, self._context.config.identity.node_name
+        if reason := context.stall.reason:
+            restart = provided(NO_HELP, remedies.restart_agent(context.datacenter, [node]))
+            yield Finding.STALLED.row(
+                f"the server {node} has been stalled for {context.stall.duration_s:.0f} s: {reason}",
+                (Step(Action.FREE_DISK, context.datacenter, (node,)),)
+                if reason == DISK_FULL
+                else remedies.investigate("check the servers' disks, load and logs") + restart,
+            )
+
+    def _authorities(self) -> Iterator[Probe]:
+        context, signer = self._context, self._authority.signer()
+        root, name = context.store.connect.active_root().value, context.datacenter
+        automatic = wait("it is replaced automatically")
+        rotate = remedies.investigate(
+            "rotate it with `proconsul connect ca set-config` in the primary"
+        )
+        pems = {
+            "root": root.root_cert if root else "",
+            "intermediate": signer.intermediate_cert if signer else "",
+        }
+        for kind, pem in pems.items():
+            if pem and (fault := facts_of(pem).validity.fault(context.unix_ns() / 1e9)):
+                yield Finding.AUTHORITY_INVALID.row(
+                    f"the mesh's {kind} in {name} {fault}, so calls of its services fail",
+                    (
+                        Step(Action.SET_CLOCK, name, machines=remedies.Machines.EVERY_SERVER),
+                        *automatic,
+                        *provided("the root is your own or in Vault", rotate),
+                    ),
+                )
+        state = context.store.metadata.get(AGENT_CA).value
+        if context.config.agent_ca.enabled and not (state and state.signers):
+            yield Finding.AUTHORITY_INVALID.row(
+                f"{name} has no signer for agents, so it renews no certificates",
+                automatic
+                + provided("its servers have lost their state", (Step(Action.RESTORE, name),)),
+            )
+
+    async def _machines(self, is_quiet: bool) -> list[Probe]:
+        if not self._context.config.agent_ca.enabled:
+            return []
+        pause_s = self._network.gossip.lan.member_count() / AGENTS_PER_S
+        self._roll_call.fresh_s = max(pause_s, QUIET_FRESH_S) if is_quiet else pause_s
+        return await self._roll_call
+
+    async def _replication(self, is_quiet: bool) -> list[Probe]:
+        if is_quiet:  # the matrix has rows of its own for this
+            return []
+        name, found = self._context.datacenter, await problems(self._context, self._replicators())
+        return [
+            Finding.REPLICATION.row(
+                f"the copy of {', '.join(kinds)} in {name} is not in sync: {reason}",
+                remedy_for(reason, name),
+            )
+            for reason, kinds in by_reason(found).items()
+        ]
+
+
+def _fingerprint(data: bytes) -> str:
+    return hashlib.sha256(b"proconsul fingerprint " + data).hexdigest()[:12]

@@ -1,0 +1,121 @@
+"""Asks every machine that the membership record lists for this datacenter whether it works."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from proconsul.compat import capabilities
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.base import prepared
+from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.domain.federation import remedies
+from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.remedies import GONE, NO_HELP, Action, Step, provided, wait
+from proconsul.domain.federation.self_check import QUERY, SELF_CHECK_S, SelfCheck
+from proconsul.domain.federation.states import usable
+from proconsul.federation.status import faults
+from proconsul.federation.status.health.findings import Finding
+from proconsul.federation.status.reports import Probe
+from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
+from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.scheduler import checkpoint
+from proconsul.server.context import ServerContext
+
+QUERY_S = SELF_CHECK_S + 0.6
+ATTEMPTS = 2
+"""Responses are single packets, which can be lost."""
+FINDINGS_MAX = 32
+
+
+async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
+    """Returns what is wrong with the machines, within `ATTEMPTS * QUERY_S`. Raises `SerfError`.
+
+    An agent of an older build does not know the query, and only has to be alive in gossip.
+    """
+    listed = {row.node: row for row in context.membership.refresh().members(context.datacenter)}
+    alive = {m.name.lower(): m for m in lan.members() if m.status is MemberStatus.ALIVE}
+    capable = {node for node, member in alive.items() if _checks_itself(member)}
+    checks = await _ask(lan, capable & listed.keys(), len(capable))
+    gateways, found = context.store.catalog.mesh_gateways().value, list[Probe]()
+    leader, now_s = context.config.identity.node_name, context.unix_ns() / 1e9
+    for node, machine in listed.items():
+        if check := checks.get(node):
+            rows = list(_evaluate(machine, check, leader, now_s))
+        else:
+            rows = [_silent(machine, node in alive)] if node in capable or node not in alive else []
+        found += rows[:1] or _of_gateway(machine, gateways)
+        await checkpoint()
+    if (more := len(found) - FINDINGS_MAX) > 0:
+        remedy = remedies.investigate("repair the others first")
+        found[FINDINGS_MAX:] = [Finding.UNCHECKED.row(f"{more} more machines have faults", remedy)]
+    return found
+
+
+def _checks_itself(member: Member) -> bool:
+    announced = Capability.from_tag(member.tags.get(capabilities.TAG, ""))
+    return announced is not None and Capability.MEMBERSHIP in announced
+
+
+async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, SelfCheck]:
+    checks: dict[str, SelfCheck] = {}
+    for _ in range(ATTEMPTS):
+        if nodes <= checks.keys():
+            break
+        result = await lan.query(QUERY, b"", QueryParams(timeout_s=QUERY_S), enough=responders)
+        for node, data in result.responses.items():
+            with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as silent
+                checks[node.lower()] = msgspec.msgpack.decode(data, type=prepared(SelfCheck))
+    return checks
+
+
+def _silent(machine: ListedMachine, is_alive: bool) -> Probe:
+    datacenter, node = machine.datacenter, machine.node
+    state = "does not respond" if is_alive else "is not alive in gossip"
+    revoke = remedies.run("", "machines", "revoke", f"{datacenter}/{node}")
+    return Finding.MACHINE_SILENT.row(
+        f"the machine {node} is listed, but {state}",
+        remedies.restart_agent(datacenter, [node])
+        + provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
+        + provided(GONE, revoke),
+    )
+
+
+def _evaluate(
+    machine: ListedMachine, check: SelfCheck, leader: str, now_s: float
+) -> Iterator[Probe]:
+    """Yields the faults, each before those that it may cause. Texts from gossip are quoted."""
+    datacenter, node = machine.datacenter, machine.node
+    enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
+    if skew := faults.clock_skew((datacenter, leader), (datacenter, node), check.unix_s - now_s):
+        yield Finding.CLOCK_SKEW.row(skew.reason, skew.remedy)
+    if error := f"its certificate {check.certificate}" if check.certificate else check.rpc_error:
+        yield Finding.MACHINE_LOCKED_OUT.row(
+            f"the machine {node} is alive in gossip, but cannot call its servers: {error!r}",
+            wait("certificates are renewed automatically") + enrol,
+        )
+    if check.bad_tokens:
+        kinds = ", ".join(map(repr, check.bad_tokens))
+        yield Finding.MACHINE_TOKEN.row(
+            f"these tokens of the machine {node} are unknown or lack their permissions: {kinds}",
+            wait("a listed machine regains its tokens automatically") + enrol,
+        )
+    if check.bad_leaves:
+        yield Finding.LEAF_INVALID.row(
+            f"proxies on {node} use {check.bad_leaves} certificates that are expired or not yet valid",
+            wait("they are renewed automatically")
+            + provided(NO_HELP, remedies.investigate(f"read the log of {node}")),
+        )
+
+
+def _of_gateway(machine: ListedMachine, gateways: Sequence[CheckServiceNode]) -> Iterator[Probe]:
+    datacenter, node = machine.datacenter, machine.node
+    if GATEWAY in machine.roles and all(row.node.node.lower() != node for row in usable(gateways)):
+        enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
+        yield Finding.MACHINE_GATEWAY.row(
+            f"the machine {node} is listed as a gateway, but the catalog has no healthy one there",
+            (Step(Action.RESTART_GATEWAY, datacenter, (node,)), *enrol),
+        )

@@ -1,0 +1,125 @@
+"""Inspects the servers that the probes have reached, and adds the findings to their datacenter's row."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from proconsul.domain.base import decode, encode, prepared
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.remedies import GONE, look_there, provided, remedy_text, run
+from proconsul.domain.federation.states import InspectRequest, ServerReport
+from proconsul.federation.status import blame
+from proconsul.federation.status.causes import Cause
+from proconsul.federation.status.health.agreement import dials_old_address, differences
+from proconsul.federation.status.health.findings import Finding
+from proconsul.federation.status.probe import FederationProber
+from proconsul.federation.status.reports import Beliefs, Inspection, Probe
+from proconsul.federation.status.status_report import DatacenterRow, ProblemRow
+from proconsul.federation.status.vantage import Vantage, WanServer
+from proconsul.federation.transport.locator import Gateway
+from proconsul.rpc import methods
+from proconsul.rpc.dialer import Destination
+from proconsul.runtime.scope import run_concurrently
+from proconsul.util.errors import ProconsulError
+
+
+async def inspect_all(
+    server: Vantage,
+    prober: FederationProber,
+    datacenter: str,
+    reached: Sequence[WanServer],
+    gateway: Gateway | None,
+) -> list[Inspection | str]:
+    """Returns the inspection of each server, or why it gave none. Older builds are left out.
+
+    If no known server was `reached`, as when gossip fails, any server behind a working `gateway` is asked.
+    """
+    request, deadline = (
+        (methods.STATUS_INSPECT.name, encode(InspectRequest(server.is_quiet))),
+        prober.deadline,
+    )
+    calls: dict[str, Callable[[], Awaitable[bytes]]] = {
+        f"the server {m.node}": partial(
+            server.send, Destination(datacenter, m.node, m.address), *request, deadline
+        )
+        for m in reached
+        if m.serves_inspections
+    }
+    if gateway and not reached:
+        calls["a server"] = partial(prober.call_through, gateway, datacenter, "", *request)
+
+    async def inspect(name: str, call: Callable[[], Awaitable[bytes]]) -> Inspection | str:
+        try:
+            async with asyncio.timeout_at(deadline):
+                document = decode(await call(), ServerReport).document
+            return msgspec.json.decode(document, type=prepared(Inspection))
+        except UnknownMethodError:
+            return ""
+        except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:
+            return f"{name} did not report on its health: {str(error) or 'timeout'}"
+
+    results = await run_concurrently("inspect", [inspect(*pair) for pair in calls.items()])
+    return [result for result in results if result]
+
+
+def with_findings(
+    row: DatacenterRow, ours: Beliefs, results: Sequence[Inspection | str], *, expects_leader: bool
+) -> DatacenterRow:
+    """`expects_leader` is True if all servers of the datacenter can be inspected."""
+    inspections = [result for result in results if isinstance(result, Inspection)]
+    errors = [result for result in results if isinstance(result, str)]
+    if expects_leader and not (
+        errors or row.problems or any(found.is_leader for found in inspections)
+    ):
+        errors.append(f"the leader of {row.datacenter} was not reached, so its health is unknown")
+    findings = [*_findings(row, ours, inspections), *_refused_servers(row)]
+    if row.reachable:
+        findings += (Finding.UNCHECKED.row(error, look_there(row.datacenter)) for error in errors)
+    elif not (inspections or row.local or row.primary or row.alive_servers):
+        steps = row.steps + provided(GONE, run("", "federation", "remove", row.datacenter))
+        row = replace(row, steps=steps, remedy=remedy_text(steps))
+    moved = next((found for found in findings if found.cause == Finding.GATEWAYS_DIFFER), None)
+    if moved and any(dials_old_address(found.beliefs, ours) for found in inspections):
+        row = replace(row, problems=tuple(_explained(problem, moved) for problem in row.problems))
+    return replace(row, findings=tuple(findings))
+
+
+def _findings(
+    row: DatacenterRow, ours: Beliefs, inspections: Sequence[Inspection]
+) -> Iterator[Probe]:
+    """Each kind of disagreement is shown for one server only, the leader if possible."""
+    shown: set[str] = set()
+    for inspection in sorted(inspections, key=lambda found: not found.is_leader):
+        for found in inspection.findings:
+            if not (row.local and found.cause == Finding.REPLICATION):  # the report's head has that
+                yield found
+        new = [found for found in differences(ours, inspection.beliefs) if found.cause not in shown]
+        shown.update(found.cause for found in new)
+        yield from new
+
+
+def _refused_servers(row: DatacenterRow) -> Iterator[Probe]:
+    """A server with a bad certificate is a fault, although calls get around it."""
+    for server in row.servers if row.reachable and not row.problems else ():
+        if server.status == "alive" and server.fault.startswith((blame.CERTIFICATE, blame.CLOCK)):
+            reason = f"TLS with the server {server.node} fails: {server.reason}"
+            yield Finding.MACHINE_LOCKED_OUT.row(reason, server.steps)
+
+
+def _explained(problem: ProblemRow, moved: Probe) -> ProblemRow:
+    """An outdated address explains a failed route back, so that no firewall is suspected."""
+    if problem.cause != Cause.UNREACHABLE_FROM_OUTSIDE.value:
+        return problem
+    return replace(
+        problem,
+        cause=moved.cause,
+        reason=moved.reason,
+        remedy=moved.remedy,
+        steps=moved.steps,
+        suspects=(),
+    )

@@ -1,0 +1,50 @@
+"""Certificates that were made by a wrong clock are replaced once it is corrected, without an operator."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.services import Service
+
+pytestmark = pytest.mark.slow
+
+CASES = [
+    (200, "s1 t1 c2", ""),
+    (200, "s1 t1 c2", "tls ca rotate"),
+    (200, "s1 t1 c2", "promote"),
+    (-200, "s1 t1 c2", "tls ca rotate"),
+    (4000, "s1 t1 c2", ""),
+    *(
+        pytest.param(days, machines, "", marks=pytest.mark.soak)
+        for days in (0.02, -0.02, 400, -400, 4000, -4000)
+        for machines in ("s1", "t1", "c2", "t1 c2", "s1 t1")
+    ),
+]
+
+
+@pytest.mark.parametrize(("days", "machines", "meanwhile"), CASES)
+def test_calls_work_again_after_the_clocks_are_corrected(
+    federation: Federation, days: float, machines: str, meanwhile: str
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    t1, c2 = federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+    web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
+    s1.run("intention create web api")
+    federation.until(lambda: web.calls(api))
+    for name in machines.split():
+        federation[name].clock_offset_s = days * 86400
+    federation.sleep(60)
+    if meanwhile == "promote":
+        federation.promote("dc2")
+    elif meanwhile:
+        s1.run(meanwhile)
+    federation.sleep(60)
+
+    for machine in (s1, t1, c2):
+        machine.clock_offset_s = 0
+    federation.until(s1.status)
+    assert web.calls(api)
+    for machine in (s1, t1, c2):
+        machine.restart()
+    federation.until(lambda: t1.status() and web.calls(api))

@@ -1,0 +1,127 @@
+"""`federation status` is green only if credentials, progress and agreement were checked."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from proconsul.domain.federation.remedies import GONE
+from proconsul.domain.federation.states import InspectRequest
+from proconsul.rpc import methods
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.thief import Thief
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def machines(federation: Federation) -> list[Machine]:
+    primary = federation.add_datacenter("dc1", s1="server,gateway")
+    return primary + federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+
+
+def finding(server: Machine, cause: str) -> Any:
+    """Waits until the report is not green and has the cause. Returns that finding."""
+
+    def is_reported() -> Any:
+        report = server.get("/v1/internal/federation-status")
+        found = {each["Cause"]: each for row in report["Datacenters"] for each in row["Findings"]}
+        assert cause in found, server.status().output
+        assert not report["Healthy"]
+        assert found[cause]["Steps"] in report["Remedies"]
+        return found[cause]
+
+    return server.federation.until(is_reported, 30)
+
+
+def first_step(found: Any) -> tuple[str, str, list[str]]:
+    step = found["Steps"][0]
+    return step["Action"], step["Datacenter"], step["Nodes"]
+
+
+def test_the_faults_of_a_client_are_seen_from_another_datacenter(
+    federation: Federation, machines: list[Machine]
+) -> None:
+    s1, _, c2 = machines
+    with mock.patch.object(c2.agent.core.pool, "probe", side_effect=TimeoutError):
+        assert "c2 is alive in gossip" in finding(s1, "machine-locked-out")["Reason"]
+    c2.clock_offset_s = 600
+    assert "c2 is 600 s ahead" in finding(s1, "clock-skew")["Reason"]
+    c2.clock_offset_s = 0
+    c2.power_off()
+    assert first_step(finding(s1, "machine-silent")) == ("restart-agent", "dc2", ["c2"])
+    federation.until(lambda: "machine-silent" in s1.try_run("federation matrix").output)
+    c2.power_on()
+    federation.until(s1.status)
+    for kind in ("dns", "agent"):
+        c2.run(f"acl set-agent-token {kind} 11111111-2222-3333-4444-555555555555")
+        federation.sleep(1)
+        assert repr(kind) in finding(s1, "machine-token")["Reason"]
+
+
+def test_a_full_disk_and_the_replication_that_it_stops_are_seen_from_the_primary(
+    federation: Federation, machines: list[Machine]
+) -> None:
+    s1, t1, _ = machines
+    t1.is_disk_full = True
+    s1.run("intention create -deny web api")
+    assert first_step(finding(s1, "server-stalled")) == ("free-disk", "dc2", ["t1"])
+    assert "intentions" in finding(s1, "replication")["Reason"]
+    t1.is_disk_full = False
+    federation.until(s1.status)
+
+
+def test_a_dead_gateway_is_reported_although_another_one_takes_its_calls(
+    federation: Federation,
+) -> None:
+    s1, gw = federation.add_datacenter("dc1", s1="server,gateway", gw="gateway")
+    gw.stop("gateway")
+    assert first_step(finding(s1, "machine-gateway")) == ("restart-gateway", "dc1", ["gw"])
+    gw.start("gateway")
+    federation.until(s1.status)
+
+
+def test_a_listed_datacenter_that_was_never_heard_from_is_not_green(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    t1 = federation.machine("dc2", "t1", "server,gateway")
+    assert t1.set_up(f"-join {federation.invite('dc2')}")
+    t1.power_off()
+    assert not s1.status()
+    remedies = s1.get("/v1/internal/federation-status")["Remedies"]
+    (argv,) = (step["Argv"] for steps in remedies for step in steps if step["Condition"] == GONE)
+    s1.run(" ".join(argv[1:]))
+    federation.until(s1.status)
+
+
+def test_two_primaries_are_named_as_such(federation: Federation, machines: list[Machine]) -> None:
+    s1, t1, _ = machines
+    with mock.patch.object(s1.agent.core.server.context.membership, "learn"):
+        federation.cut([t1], [s1])
+        federation.until(lambda: federation.promote("dc2", force=True))
+        federation.heal()
+        for server in (s1, t1):
+            reason = finding(server, "two-primaries")["Reason"]
+            assert "s1.dc1 follows dc1 (epoch 0)" in reason
+            assert "t1.dc2 follows dc2 (epoch 1)" in reason
+    federation.until(s1.status)
+
+
+def test_an_outdated_address_is_not_blamed_on_a_firewall(machines: list[Machine]) -> None:
+    s1, t1, _ = machines
+    old = s1.public_address
+    with mock.patch.object(t1.agent.core.server.context.membership, "learn"):
+        s1.move_gateway()
+        reason = finding(s1, "gateways-differ")["Reason"]
+        assert f"at {s1.public_address}:8443, but dc2 dials {old}:8443" in reason
+        assert "firewall" not in s1.status().output
+
+
+def test_only_a_server_may_inspect_another_one(machines: list[Machine]) -> None:
+    s1, t1, c2 = machines
+    for machine, may in ((s1, True), (c2, False)):
+        thief = Thief(machine)
+        response = thief.call(t1, methods.STATUS_INSPECT, InspectRequest(), thief.identities[0])
+        assert (response is not None) == may
