@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import shutil
 import signal
 import subprocess
@@ -21,12 +22,14 @@ from tests.e2e.fault_site import ACL, OTHER, RECOVERY_TOKEN, Operator, Site
 
 WRONG_KEY = base64.b64encode(b"k" * 32).decode()
 _CLOCK_SHIM = """
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 int clock_gettime(clockid_t clock, struct timespec *now) {
     int result = syscall(SYS_clock_gettime, clock, now);
-    if (clock == CLOCK_REALTIME && access("%s", F_OK) == 0) now->tv_sec += 180;
+    struct stat file;
+    if (clock == CLOCK_REALTIME && stat("%s", &file) == 0) now->tv_sec += file.st_size;
     return result;
 }
 """
@@ -101,15 +104,22 @@ def fail_first_join(site: Site, host: Host) -> None:
     wrong_gossip_key(site, host)
 
 
-def advance_clock(site: Site, host: Host) -> None:
-    """The server's clock gains three minutes, and then it signs a sidecar's certificate."""
+def shift_clock(site: Site, host: Host, ahead_s: int) -> None:
+    """Sets the clock of an agent ahead, by the size of a file. The first call restarts the agent."""
     compiler = shutil.which("cc") or pytest.skip("shifting a clock needs a C compiler")
     shim, switch = site.files(host) / "clock.so", site.files(host) / "ahead"
-    argv = [compiler, "-shared", "-fPIC", "-xc", "-", "-o", str(shim)]
-    subprocess.run(argv, input=_CLOCK_SHIM % switch, text=True, check=True)
     switch.touch()
-    site.world.agent(host).argv[:0] = ["env", f"LD_PRELOAD={shim}"]
-    site.restart_agent(host)
+    os.truncate(switch, ahead_s)
+    if not shim.exists():
+        argv = [compiler, "-shared", "-fPIC", "-xc", "-", "-o", str(shim)]
+        subprocess.run(argv, input=_CLOCK_SHIM % switch, text=True, check=True)
+        site.world.agent(host).argv[:0] = ["env", f"LD_PRELOAD={shim}"]
+        site.restart_agent(host)
+
+
+def advance_clock(site: Site, host: Host) -> None:
+    """The server's clock gains three minutes, and then it signs a sidecar's certificate."""
+    shift_clock(site, host, 180)
     site.restart_agent(site.services[host.datacenter.name].host)
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 import pytest
 
+from proconsul.pki.certificates import facts_of
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import settles
 from tests.e2e.fault_site import SPEC, Site
-from tests.e2e.fault_table import COMMON, Fault, all_works, prove
+from tests.e2e.fault_table import COMMON, Fault, all_works, prove, shift_clock
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 
@@ -31,3 +33,24 @@ def test_a_secondary_counts_its_one_gateway_once(site: Site) -> None:
 @pytest.mark.parametrize("fault", COMMON, ids=Fault.name)
 def test_the_cause_is_named_and_the_remedy_works(site: Site, fault: Fault) -> None:
     prove(site, fault)
+
+
+def test_calls_recover_by_themselves_after_the_clocks_were_200_days_ahead(site: Site) -> None:
+    servers = site.world.host("dc1-s1"), site.world.host("dc2-s1")
+    for server in servers:
+        shift_clock(site, server, 200 * 86400)
+
+    @settles
+    def the_intermediate_is_from_the_future() -> None:
+        (root,) = site.world.api(servers[1]).get("/v1/connect/ca/roots")["Roots"]
+        assert facts_of(root["IntermediateCerts"][-1]).validity.begins_s > time.time()
+
+    site.restart_agent(site.services["dc2"].host)
+
+    @settles
+    def calls_fail() -> None:
+        assert not site.call_works("dc2")
+
+    for server in servers:
+        shift_clock(site, server, 0)
+    all_works(site)

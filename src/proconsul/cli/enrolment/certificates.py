@@ -46,7 +46,10 @@ def list_all(parsed: Parsed) -> int:
     report = replace(report, certificates=rows)
     document["Certificates"] = list(compress(document["Certificates"], selected))
     out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
-    if any(row.status in {"expired", "ends-soon"} and row.kind != TOKEN for row in rows):
+    if any(
+        row.status in {"expired", "not-yet-valid", "ends-soon"} and row.kind != TOKEN
+        for row in rows
+    ):
         return 1
     return 2 if report.gaps else 0
 

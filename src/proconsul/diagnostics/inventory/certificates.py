@@ -216,6 +216,9 @@ class _Table:
             if watch.Certificate("", found.name, begins, ends).ends_soon(self._now):
                 row.status = "expired" if ends <= self._now else "ends-soon"
                 row.remedy = _remedy(found)
+            elif self._now < begins and found.kind != held.TOKEN:
+                row.status = "not-yet-valid"
+                row.remedy = f"Compare the clocks. {_remedy(found)}"
         return row
 
     def rows(self) -> list[Expiring]:

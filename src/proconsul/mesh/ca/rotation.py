@@ -181,16 +181,17 @@ async def _rotate(
     old: ca.CAConfiguration,
 ) -> None:
     before = authority.provider(old)
+    replaced = before.state  # afterwards, the same settings may select the new state
     if crossed := await _cross_sign(authority, old, root, config.force_without_cross_signing):
         root = replace(root, intermediate_certs=[crossed, *(root.intermediate_certs or ())])
-    elif before.state and before.state.in_vault:  # it signs until the new root is trusted (ADR 23)
+    elif replaced and replaced.in_vault:  # it signs until the new root is trusted (ADR 23)
         root = replace(root, signing_key_id=authority.active_root().signing_key_id)
     root = authority.with_previous_signer(root)
     rows = [*authority.rotated_out(but=root.id), root]  # it may have been active before
     _refuse_surplus(rows)
     await authority.set_roots(rows, replace(config, modify_index=old.modify_index))
-    if before.state != authority.previous_signer():
-        await before.forget()
+    if replaced and replaced != authority.previous_signer():
+        await before.delete_state(replaced.id)
     log.info("CA rotated to new root under provider: provider=%s", config.provider)
 
 

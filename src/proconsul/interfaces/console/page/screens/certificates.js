@@ -17,7 +17,7 @@ import { table } from "../parts/table.js";
 
 const AUTHORITIES = ["agent-ca", "mesh-root", "mesh-intermediate"];
 /** @type {Record<string, Tone>} */
-const TONES = { ok: "good", "ends-soon": "warn", expired: "bad", retired: "unknown" };
+const TONES = { ok: "good", "ends-soon": "warn", expired: "bad", "not-yet-valid": "bad", retired: "unknown" };
 
 export function certificates() {
   return [
@@ -54,15 +54,12 @@ function overview({ Certificates, Rotation, Gaps }) {
  * @param {Certificate[]} all
  */
 function warnings(all) {
-  const urgent = all.filter((row) => ["expired", "ends-soon"].includes(row.Status) && row.Kind !== "token");
+  const urgent = all.filter((row) => !["ok", "retired"].includes(row.Status) && row.Kind !== "token");
   return [...Map.groupBy(urgent, (row) => row.Kind).values()].map(([first, ...others]) => {
     const verb = first.Status === "expired" ? "expired" : "expires";
+    const fault = first.Status === "not-yet-valid" ? "is not yet valid" : `${verb} ${relative(first.ValidUntil)}`;
     const rest = others.length ? `, followed by ${count(others.length, "other")} of its kind` : "";
-    return notice(
-      TONES[first.Status],
-      `${first.Name} ${verb} ${relative(first.ValidUntil)}${rest}`,
-      remedy(first.Remedy),
-    );
+    return notice(TONES[first.Status], `${first.Name} ${fault}${rest}`, remedy(first.Remedy));
   });
 }
 
