@@ -77,6 +77,7 @@ nav:
       - Federate:
           - Add and remove datacenters: how-to/federation.md
           - Invite machines: how-to/invitations.md
+          - List and revoke machines: how-to/machines.md
           - Change the primary: how-to/changing-the-primary.md
       - Secure:
           - Keep an audit log: how-to/audit-log.md

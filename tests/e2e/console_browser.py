@@ -38,6 +38,7 @@ SCREENS = {
     ),
     "config-entries": ("config-entries?kind=service-resolver", "All instances"),
     "certificates": ("certificates", "Intermediate of virginia"),
+    "machines": ("machines", "No machines are enrolled"),
     "tokens": ("tokens", "monitoring"),
     "token": ("tokens?accessor=self&access=write&resource=key&name=shop/banner", "Allowed"),
     "policies": ("policies?name=deploy", "shop/secrets/"),

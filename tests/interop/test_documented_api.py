@@ -36,7 +36,6 @@ REFUSED_FOR_ANOTHER_REASON = {
 LEAVE = "PUT /v1/agent/leave"
 DISRUPTIVE = (
     "PUT /v1/snapshot",
-    "PUT /v1/operator/agent-ca/revoke",
     "PUT /v1/operator/agent-ca/rotate",
     LEAVE,
 )

@@ -12,7 +12,7 @@ from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
-from proconsul.enrolment.machines.keeper import TokenKeeper, TokenUser
+from proconsul.enrolment.token_recovery.keeper import TokenKeeper, TokenUser
 from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:

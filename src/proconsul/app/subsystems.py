@@ -12,6 +12,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
 from proconsul.enrolment.gossip_keys import gossip_keys
+from proconsul.federation.membership.machines import machines
 from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
 from proconsul.federation.primary.promotion.handover import catch_up
@@ -82,6 +83,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         promotion(context, promotions, planner, server.role_exchange),
         *found,
         removal(context, network.gossip, server.role_exchange),
+        machines(context, server.raft, network, server.acl, server.membership_exchange),
         history(context, relay, server.acl, recorder, names),
         replication(context, replicators),
         gossip_keys(context, server.lan, server.routes),

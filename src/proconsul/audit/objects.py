@@ -20,6 +20,7 @@ from proconsul.domain.enrolment import agent_ca, invitations, token_claims
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
+from proconsul.domain.federation import machines
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.states import FederationStateRequest
@@ -106,7 +107,8 @@ FIELDS: dict[type, str] = {
     token_claims.ClaimResult: "machine refused",
     token_claims.LostTokens: "",
     agent_ca.SignedRequest: "",
-    agent_ca.RevokeRequest: "node",
+    machines.RevokeRequest: "target node force keep_invitation dry_run",
+    machines.RevocationReport: "refusal machine.keys invitation=closed_invitation confirmed",
     agent_ca.RotateRequest: "skip",
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",

@@ -93,6 +93,11 @@ GROUPS: dict[str, str] = {
       $ proconsul kv get web/connections
       $ proconsul kv get -recurse web/
       $ proconsul kv delete web/connections""",
+    "machines": """List and revoke enrolled machines
+  Shows which machines belong to the federation, and ends the access of one.
+
+      $ proconsul machines list
+      $ proconsul machines revoke dc2/web7""",
     "mesh": """Look at calls between services
   Explains how a call from one service to another travels, or why it fails.
 

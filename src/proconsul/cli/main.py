@@ -121,6 +121,8 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "lock": (".kv.lock:run", "Execute a command holding a lock"),
     "login": (".acl.login:login", "Gets an ACL token from an auth method"),
     "logout": (".acl.login:logout", "Deletes the token of a login"),
+    "machines list": (".enrolment.machines:list_all", "Lists the enrolled machines"),
+    "machines revoke": (".enrolment.machines:revoke", "Ends the access of a machine"),
     "maint": (".agent.maint:run", "Controls node or service maintenance mode"),
     "members": (".agent.members:run", "Lists the members of a cluster"),
     "mesh why": (".mesh.why:explain", "Explains how a call travels, or why it fails"),
@@ -179,7 +181,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "tls ca rotate": (".enrolment.agent_ca:rotate", "Replace the managed CA in all datacenters"),
     "tls ca status": (".enrolment.agent_ca:show_status", "Show the managed CA and its rotation"),
     "tls cert create": (".enrolment.tls:cert_create", "Create a new certificate"),
-    "tls cert revoke": (".enrolment.agent_ca:revoke", "Stop renewing the certificate of an agent"),
+    "tls cert revoke": (".enrolment.machines:revoke_certificate", "Revoke an enrolled machine"),
     "troubleshoot ports": (".mesh.troubleshoot:probe_ports", "Tests the TCP ports of a host"),
     "troubleshoot proxy": (".mesh.troubleshoot:proxy", "Checks one upstream of an Envoy"),
     "troubleshoot upstreams": (

@@ -16,6 +16,7 @@ from proconsul.domain.base import prepared
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.client import Gap
     from proconsul.diagnostics.inventory.consequences import Consequence
+    from proconsul.domain.federation.removal import Exposure
     from proconsul.federation.status.overview.findings import Problem
     from proconsul.federation.status.reports import Probe
 
@@ -80,3 +81,12 @@ def findings(rows: Iterable[Gap | Consequence]) -> Iterator[str]:
         yield "\n".join(
             textwrap.fill(printable(line), LINE_CHARS, subsequent_indent="  ") for line in lines
         )
+
+
+def numbered(exposures: Iterable[Exposure]) -> Iterator[str]:
+    """Yields a numbered paragraph for each exposure, and a line for each of its commands."""
+    for number, exposure in enumerate(exposures, 1):
+        yield textwrap.fill(
+            f"{number}. {exposure.description}", LINE_CHARS, subsequent_indent="   "
+        )
+        yield from (f"     $ {command}" for command in exposure.commands)

@@ -15,8 +15,8 @@ from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import invitations, provisioning, tokens
-from proconsul.enrolment.machines.claims import TokenClaims
 from proconsul.enrolment.sites import Sites
+from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext

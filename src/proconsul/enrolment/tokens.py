@@ -1,6 +1,6 @@
 """Creates the tokens of enrolled machines, and deletes those that the membership record has revoked.
 
-They are ordinary global tokens. `domain.enrolment.token_ledger` decides which of them are valid.
+They are ordinary global tokens. `domain.federation.token_ledger` decides which of them are valid.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
 from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, token_kinds
-from proconsul.domain.enrolment.token_ledger import token_row
 from proconsul.domain.enrolment.token_owners import TokenOwner
 from proconsul.domain.federation.membership import ListedMachine, ListedToken
+from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.runtime.scheduler import run_steps

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from proconsul.cluster import membership_file
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement
-from proconsul.domain.enrolment.token_ledger import TokenLedger
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.wakeup import Signal
 

@@ -41,6 +41,7 @@ def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Fe
         assert c2.dig("t1.node.consul") == [t1.address]
         federation.sleep(0.2)
     assert accepts(s1, *issued)
+    off.power_on()
     assert c2.dig("s1.node.dc1.consul") == [s1.address]
     web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
     federation.until(lambda: s1.status() and t1.status() and web.calls(api), 30)

@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from proconsul.domain.acl.requests import ACLTokenDeleteRequest
 from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeRequest
 from proconsul.domain.enrolment.machines import Enrolment, SiteRequest
-from proconsul.domain.enrolment.token_ledger import token_hash
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError, PermissionDeniedError
+from proconsul.domain.federation import machines
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
+from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import invitations, tokens
 from proconsul.enrolment.client import enrol
@@ -219,10 +220,10 @@ async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: C
 async def test_the_printed_remedy_releases_a_reserved_name(cluster: Cluster) -> None:
     line = await cluster.invite("dc1", "client", uses=2)
     lost = await enrol(line, applicant("web"))
-    with refused("acl token delete -id") as error:
+    with refused("machines revoke -force -keep-invitation dc1/web"):
         await enrol(line, applicant("web"))
-    request = ACLTokenDeleteRequest(token=ROOT, token_id=str(error.value)[-37:-1])
-    await cluster.first.call(methods.ACL_TOKEN_DELETE, request)
+    request = machines.RevokeRequest(ROOT, node="web", force=True, keep_invitation=True)
+    await cluster.first.call(methods.MACHINES_REVOKE, request)
     await enrol(line, applicant("web"))
     assert not cluster.has_token(lost.tokens["dns"])
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.enrolment.agent_ca import RevokeRequest
 from proconsul.domain.enrolment.invitations import InviteRequest
 from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.enrolment.agent_ca.signing import ca_state
 from proconsul.enrolment.client import enrol
@@ -30,16 +30,18 @@ async def test_a_gateway_cannot_repeat_its_join_as_a_server(cluster: Cluster) ->
         await enrol(line, applicant("g1", "server", key))
 
 
-async def test_a_machine_that_never_started_is_revoked_until_a_new_invitation(
+async def test_a_machine_that_never_started_is_revoked_with_its_key_and_its_invitation(
     cluster: Cluster,
 ) -> None:
-    line, thief = await cluster.invite("dc1", "client"), applicant("web")
+    line, thief = await cluster.invite("dc1", "client", uses=2), applicant("web")
     await enrol(line, thief)
-    await cluster.first.call(methods.AGENT_CA_REVOKE, RevokeRequest(token=ROOT, node="web"))
-    with pytest.raises(EnrolmentRefusedError, match="web was revoked"):
-        await enrol(line, thief)
+    await cluster.first.call(methods.MACHINES_REVOKE, RevokeRequest(token=ROOT, node="web"))
+    with pytest.raises(EnrolmentRefusedError, match=r"invitation \w+ was revoked"):
+        await enrol(line, applicant("db"))
     new = await cluster.invite("dc1", "client")
-    assert (await enrol(new, thief)).tokens == (await enrol(new, thief)).tokens
+    with pytest.raises(EnrolmentRefusedError, match="key of web was revoked"):
+        await enrol(new, thief)
+    await enrol(new, applicant("web"))
 
 
 async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""`tls ca status`, `tls ca rotate` and `tls cert revoke`, for the managed CA of the agents."""
+"""`tls ca status` and `tls ca rotate`, for the managed CA of the agents."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import time
 from collections.abc import Sequence
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import API_FLAGS, CLIENT_FLAGS, command, connect, out
-from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.reports import decode_report
-from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+from proconsul.config.goflags import Parsed, bool_flag, duration_flag, strings_flag
 from proconsul.domain.enrolment.agent_ca import Awaited, RotationStatus
 
 PATH = "/v1/operator/agent-ca"
@@ -26,7 +26,7 @@ _PHASES = {
     "stable": "No rotation is in progress.",
 }
 _LEFT_BEHIND = (
-    "A skipped agent catches up when it returns, unless you run `proconsul tls cert revoke`. The"
+    "A skipped agent catches up when it returns, unless you run `proconsul machines revoke`. The"
     " servers of a skipped datacenter need a new invitation."
 )
 
@@ -129,20 +129,3 @@ def _follow(client: Client, deadline: float) -> RotationStatus:
             reported, quiet_until = report, now + REPORT_AFTER_S
             out(report)
         time.sleep(POLL_S)
-
-
-@command(*API_FLAGS, string_flag("node", "The name of the agent."))
-def revoke(parsed: Parsed) -> None:
-    """Stops the managed CA from renewing the certificate of a lost or retired machine. Only a
-    new invitation lets it in again. It needs operator = "write".
-
-    $ proconsul tls cert revoke -node web7
-    """
-    if not parsed["node"]:
-        raise UsageError("Must specify the agent with -node")
-    with error_prefix("Error revoking the agent"):
-        connect(parsed).put(f"{PATH}/revoke", query={"node": parsed["node"]})
-    out(
-        f"{parsed['node']} gets no further certificate. Its present one is accepted until it expires,"
-        " or until you run `proconsul tls ca rotate`."
-    )

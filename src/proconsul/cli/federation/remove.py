@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import textwrap
 from collections.abc import Iterator
 
 from msgspec.structs import astuple
@@ -11,9 +10,9 @@ from msgspec.structs import astuple
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import (
-    LINE_CHARS,
     decode_report,
     findings,
+    numbered,
     only_argument,
     printable,
     table,
@@ -72,12 +71,8 @@ def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[
         yield "\n".join(["The search for references is incomplete:", *findings(report.gaps)])
     elif not report.references:
         yield f"No reference to {target} was found."
-    lines = [f"Erase the machines of {target}. If you cannot trust that, they keep:"]
-    for number, exposure in enumerate(report.exposures, 1):
-        text = f"{number}. {exposure.description}"
-        lines.append(textwrap.fill(text, LINE_CHARS, subsequent_indent="   "))
-        lines += (f"     $ {command}" for command in exposure.commands)
-    yield "\n".join(lines)
+    title = f"Erase the machines of {target}. If you cannot trust that, they keep:"
+    yield "\n".join([title, *numbered(report.exposures)])
     if not is_done:
         yield "Nothing was changed."
 

@@ -25,7 +25,7 @@ from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
 from proconsul.domain.enrolment.invitations import ID_CHARS, hash_secret
 from proconsul.domain.enrolment.machines import GATEWAY
-from proconsul.enrolment.machines import token_file
+from proconsul.enrolment.token_recovery import token_file
 from proconsul.pki.pins import pinned_roots
 from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig

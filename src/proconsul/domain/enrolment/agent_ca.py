@@ -235,13 +235,6 @@ class RotateRequest(WriteRequest, frozen=True):
     skip: tuple[str, ...] = ()
 
 
-class RevokeRequest(WriteRequest, frozen=True):
-    """Ends the renewals of one agent."""
-
-    datacenter: str = ""
-    node: str = ""
-
-
 class Progress(GoStruct, frozen=True):
     """How far the agents of one datacenter have followed its `trust`."""
 

@@ -44,7 +44,6 @@ def agent_ca(
             Endpoint(m.AGENT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, sign, needs_token=False),
             Endpoint(m.AGENT_CA_TRUST, Cost.POINT, signers.trust, needs_token=False),
             Endpoint(m.AGENT_CA_PROGRESS, Cost.ROWS, agents.progress, needs_token=False),
-            Endpoint(m.AGENT_CA_REVOKE, Cost.WRITE, agents.revoke),
             Endpoint(m.AGENT_CA_ROTATE, Cost.WRITE, rotation.rotate),
             Endpoint(m.AGENT_CA_STATUS, Cost.EVERYBODY, rotation.status),
         ],

@@ -13,15 +13,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl.types import ACLNodeIdentity
 from proconsul.domain.enrolment.agent_ca import (
     AGENT_CA,
     AGENTS,
-    AgentName,
     AgentRecord,
     Phase,
     Progress,
-    RevokeRequest,
     SignedRequest,
     TrustResponse,
 )
@@ -33,10 +30,9 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.pki.agent_ca import BACKDATE
 from proconsul.pki.agent_proofs import AgentCertificate, claims_of, verify_request
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.state.table import TOKENS
 
 log = logging.getLogger("proconsul.agent_ca")
 
@@ -107,29 +103,6 @@ class AgentRegistry:
         """Returns a time that excludes all earlier certificates, also from a signer whose clock is ahead."""
         now = self._now_s()
         return max(now, min(record.since_s, now + int(BACKDATE.total_seconds())))
-
-    async def revoke(self, request: RevokeRequest, call: Call) -> bool:
-        """Refuses all further renewals of an agent."""
-        call.authorizer.require("operator:write")
-        context, node = self._context, request.node.lower()
-        ca_state(context)
-        # An enrolled machine has a certificate and a token before gossip knows it.
-        identity = ACLNodeIdentity(node, context.datacenter)
-        tokens = context.store.acl.all(TOKENS, lambda row: identity in (row.node_identities or ()))
-        has_token = bool((await run_steps(tokens)).value)
-        is_known = has_token or any(member.name.lower() == node for member in self._lan.members())
-
-        def change(old: AgentRecord | None) -> AgentRecord:
-            if old is None and not is_known:
-                raise DomainError(
-                    f"{context.datacenter} knows no agent {request.node!r}; check the name and -datacenter"
-                )
-            record = old or AgentRecord(AgentName(context.datacenter, node), (), 0)
-            return AgentRecord(record.name, (), self._since_now(record))
-
-        await context.update_record(AGENTS, change, node)
-        log.warning("agent is revoked: node=%s", node)
-        return True
 
     async def progress(self, _request: DCSpecificRequest, _call: Call) -> Progress:
         """Lists the members that have confirmed the step and those that have not."""

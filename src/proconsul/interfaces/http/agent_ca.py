@@ -1,10 +1,10 @@
-"""`/v1/operator/agent-ca`: the state of the agents' managed CA, its rotation, and revoking an agent."""
+"""`/v1/operator/agent-ca`: the state of the agents' managed CA, and its rotation."""
 
 from __future__ import annotations
 
 import msgspec
 
-from proconsul.domain.enrolment.agent_ca import RevokeRequest, RotateRequest
+from proconsul.domain.enrolment.agent_ca import RotateRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import refused
@@ -26,9 +26,3 @@ async def rotate(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Must specify ?replaces with the ID of the root, or ?skip")
     request = RotateRequest(replaces=req.first("replaces"), skip=skip, **api.write_options(req))
     return api.json(req, await api.agent.rpc(methods.AGENT_CA_ROTATE, request))
-
-
-async def revoke(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/operator/agent-ca/revoke with `?node`"""
-    request = RevokeRequest(node=req.first("node"), **api.write_options(req))
-    return api.json(req, await api.agent.rpc(methods.AGENT_CA_REVOKE, request))

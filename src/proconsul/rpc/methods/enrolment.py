@@ -1,4 +1,4 @@
-"""The RPCs for invitations, the agents' CA, `auto_config` and `auto_encrypt`."""
+"""The RPCs for invitations, machines, the agents' CA, `auto_config` and `auto_encrypt`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.held_certificates import Census
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.federation import machines as ma
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.rpc.table import Access, Empty, Method, Owner, Routing, write
@@ -40,6 +41,9 @@ INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, 
     owner=Owner.PRIMARY, access=Access.ENROLMENT)
 INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
 
+MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
+MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
+MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owner.DATACENTER)
 MACHINES_MISSING_TOKENS = Method("Machines.MissingTokens", tc.TokenWatch, tc.MissingTokens)
 MACHINES_CLAIM_TOKENS = write("Machines.ClaimTokens", tc.TokenClaim, tc.ClaimResult, Routing.PRIMARY,
     owner=Owner.PRIMARY)
@@ -51,7 +55,6 @@ AGENT_CA_PROGRESS = Method("AgentCA.Progress", o.DCSpecificRequest, ac.Progress)
 AGENT_CA_STATUS = Method("AgentCA.Status", o.DCSpecificRequest, ac.RotationStatus, Routing.PRIMARY)
 AGENT_CA_RENEW = write("AgentCA.Renew", ac.SignedRequest, ac.TrustResponse,
     owner=Owner.DATACENTER, access=Access.INSECURE)
-AGENT_CA_REVOKE = write("AgentCA.Revoke", ac.RevokeRequest, bool, owner=Owner.DATACENTER)
 AGENT_CA_ROTATE = write("AgentCA.Rotate", ac.RotateRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
 # A secondary keeps its signer across a promotion, and may need one during the handover.
 AGENT_CA_SIGN_INTERMEDIATE = write("AgentCA.SignIntermediate",

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
 from proconsul.domain.enrolment.token_claims import LostTokens
-from proconsul.domain.enrolment.token_ledger import token_hash, token_row
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.membership import ListedToken, Revocation, Revoked
+from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError

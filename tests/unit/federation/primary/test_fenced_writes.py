@@ -28,7 +28,8 @@ NOT_SHARED = {
     # Each datacenter has its own data of these kinds.
     "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal",
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
-    "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew", "AgentCA.Revoke",
+    "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
+    "Machines.Revoke", "Machines.Withdraw",
     "AgentCA.SignIntermediate", "Enrolment.GossipKeys",
     # Each datacenter publishes its state again.
     "FederationState.Apply",

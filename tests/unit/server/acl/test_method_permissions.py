@@ -6,7 +6,7 @@ from tests.support.single_server import error_of, leading_server, new_token
 
 MANAGEMENT = """
     Federation.Promote Federation.Remove Federation.CatchUp Federation.Conflicts
-    Federation.DiscardConflicts"""
+    Federation.DiscardConflicts Machines.Revoke"""
 NEEDS = {
     "acl:read": """
         ACL.TokenRead ACL.TokenList ACL.PolicyRead ACL.PolicyList ACL.RoleRead ACL.RoleList
@@ -20,9 +20,9 @@ NEEDS = {
         FederationState.Get FederationState.List Federation.History Federation.Inspect Federation.Primary
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
-        Operator.Usage Operator.ServerHealth Operator.AutopilotState""",
+        Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List""",
     "operator:write": f"""
-        FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
+        Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet
         ConnectCA.ConfigurationSet ConnectCA.SignIntermediate Operator.FollowPrimary {MANAGEMENT}""",
     "mesh:write": "Internal.AssignManualServiceVIPs",

@@ -1,9 +1,11 @@
-"""Lists what a removal cannot take back, because the datacenter's machines keep their disks."""
+"""Lists what a removal or a revocation cannot take back, because machines keep their disks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.domain.federation.membership import ListedMachine
 from proconsul.domain.federation.removal import Exposure
 from proconsul.server.context import ServerContext
 
@@ -28,10 +30,55 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
             "The key of your agents' CA, if you copied it there, and any certificate that names no"
             " datacenter or a remaining one. In these cases, replace the CA (docs/how-to/operating.md)."
         )
-    if config.acl.enabled:
+    yield from _shared_secrets(context, of_server=True)
+
+
+def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterator[Exposure]:
+    """Yields those of one revoked machine, in the order in which to close them."""
+    if machine.is_server:
+        is_strict = getattr(context.membership.current, "is_strict", True)
+        yield Exposure(
+            "A signing key of the agents' CA. It can deceive `setup -join` and clients of HTTPS"
+            + (", but no agent." if is_strict else ", and agents until all servers are upgraded."),
+            ("proconsul tls ca rotate",),
+        )
+    yield from _shared_secrets(context, of_server=machine.is_server)
+    if machine.is_server:
+        yield Exposure(
+            f"All data of {machine.datacenter}, including local tokens and secrets in the key-value store."
+            " It could also create tokens, auth methods and invitations, and enrol machines: look for"
+            " unknown ones. Then save a snapshot, since the earlier ones have a revoked signing key.",
+            (
+                "proconsul acl auth-method list",
+                "proconsul federation invitations",
+                "proconsul machines list",
+                f"proconsul snapshot save -datacenter {machine.datacenter} backup.snap",
+            ),
+        )
+    yield Exposure(
+        "The tokens that services and people used on it. Delete them. The mesh certificates of these"
+        " services stay valid for the LeafCertTTL, so deny their calls if you cannot wait.",
+        (
+            "proconsul acl token delete -id ACCESSOR",
+            "proconsul intention create -replace -deny SERVICE DESTINATION",
+        ),
+    )
+    if GATEWAY in machine.roles:
+        yield Exposure("Its address in your firewalls and in primary_gateways. Remove it there.")
+
+
+def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Exposure]:
+    config = context.config
+    if of_server and config.acl.enabled:
+        enrolled = (
+            " Those of enrolled machines need no copy: agents replace their own,"
+            " and log what to do for a gateway."
+        )
         yield Exposure(
             "All global tokens, including management tokens and those that you made for it by hand."
-            " Replace each one, give the copy to its users, and delete the original.",
+            " Replace each one, give the copy to its users, and delete the original."
+            + enrolled
+            * config.agent_ca.enabled,
             (
                 "proconsul acl token list",
                 "proconsul acl token clone -id ACCESSOR",
@@ -48,7 +95,7 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
                 "proconsul keyring -remove OLD_KEY",
             ),
         )
-    if context.config.connect.enabled:
+    if of_server and config.connect.enabled:
         yield Exposure(
             "A signing key of the mesh's CA, which can make identities for any datacenter. Replace the"
             " root in the primary. The old one stays trusted for twice the LeafCertTTL.",

@@ -16,6 +16,7 @@ import { configEntries } from "./screens/config-entries.js";
 import { federation } from "./screens/federation.js";
 import { intentions } from "./screens/intentions.js";
 import { keys } from "./screens/keys.js";
+import { machines } from "./screens/machines.js";
 import { nodes } from "./screens/nodes.js";
 import { pathTest } from "./screens/path-test.js";
 import { policies, roles } from "./screens/policies.js";
@@ -55,6 +56,7 @@ const MENU = {
     { name: "certificates", label: "Certificates", symbol: "shield", view: certificates },
   ],
   Access: [
+    { name: "machines", label: "Machines", symbol: "chip", view: machines },
     { name: "tokens", label: "Tokens", symbol: "token", view: tokens },
     { name: "policies", label: "Policies", symbol: "file", view: policies },
     { name: "roles", label: "Roles", symbol: "person", view: roles },

@@ -137,3 +137,20 @@ export interface ServersReport {
   Advice: { Severity: string; Cause: string; Node: string; Reason: string; Remedy: string }[];
   Servers: Server[];
 }
+
+export interface Machine {
+  Datacenter: string;
+  Node: string;
+  Roles: string[];
+  Keys: string[];
+  Invitation: string;
+  Enrolled: string;
+  State: string;
+  Ended: string;
+}
+
+export interface MachineList {
+  Machines: Machine[];
+  Managed: boolean;
+  Complete: boolean;
+}

@@ -16,9 +16,9 @@ from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment import token_claims as c
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.machines import REPLICATION, TOKEN_KINDS, token_kinds
-from proconsul.domain.enrolment.token_ledger import token_row
 from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
+from proconsul.domain.federation.token_ledger import token_row
 from proconsul.enrolment import tokens
 from proconsul.pki.token_claims import verify_claim
 from proconsul.rpc.table import Call

@@ -17,9 +17,9 @@ from pathlib import Path
 
 from proconsul.domain.enrolment.machines import GATEWAY, TOKEN_KINDS
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim, TokenWatch
-from proconsul.domain.enrolment.token_ledger import token_hash
-from proconsul.enrolment.machines import token_file
-from proconsul.enrolment.machines.token_file import OwnTokens
+from proconsul.domain.federation.token_ledger import token_hash
+from proconsul.enrolment.token_recovery import token_file
+from proconsul.enrolment.token_recovery.token_file import OwnTokens
 from proconsul.net.tls_config import TlsContexts
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods

@@ -1,0 +1,156 @@
+"""`machines list`, `machines revoke`, and `tls cert revoke`, which is the older form of the latter."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.cli.command import API_FLAGS, FORMAT_FLAG, command, connect, err, out, wants_json
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.reports import decode_report, numbered, only_argument, printable, table
+from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
+from proconsul.domain.federation.machines import (
+    KEY_CHARS,
+    MachineList,
+    MachineSummary,
+    RevocationReport,
+)
+
+PATH = "/v1/operator/machines"
+POLL_S = 1.0
+_SWITCHES = ("dry-run", "force", "keep-invitation")
+_REVOKE_FLAGS = (
+    bool_flag("dry-run", "Print the report, and change nothing."),
+    bool_flag(
+        "force", "Revoke it even if its datacenter loses its quorum, last server or last gateway."
+    ),
+    bool_flag("keep-invitation", "Leave the invitation open with which the machine joined."),
+    string_flag("key", "The beginning of its key. It selects among machines of the same name."),
+    duration_flag("timeout", "How long to wait for all datacenters to confirm.", 10.0),
+    FORMAT_FLAG,
+    *API_FLAGS,
+)
+
+
+@command(FORMAT_FLAG, *API_FLAGS)
+def list_all(parsed: Parsed) -> None:
+    """Lists the enrolled machines of all datacenters, including those that were revoked, replaced
+    or removed with their datacenter. With -stale, it works without a leader. It needs
+    operator = "read".
+
+    $ proconsul machines list
+    """
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    with error_prefix("Error listing machines"):
+        document = connect(parsed).get(PATH)
+    listed = decode_report(document, MachineList)
+    if not listed.managed:
+        raise CommandError(
+            "Machines are listed only with agent_ca.enabled, which `proconsul setup` writes for a new"
+            " federation. `proconsul members` shows the agents."
+        )
+    if wants_json(parsed):
+        out(json.dumps(document, indent=4))
+    else:
+        head = ["Datacenter", "Node", "Roles", "State", "Key", "Invitation", "Enrolled", "Ended"]
+        out("".join(table(head, map(_cells, listed.machines))) or "No machine is listed.")
+    if not listed.complete:
+        err("==> Machines may be missing until the servers of all datacenters are upgraded.")
+
+
+def _cells(row: MachineSummary) -> list[str]:
+    roles, keys = ",".join(row.roles), ",".join(key[:KEY_CHARS] for key in row.keys)
+    return [
+        row.datacenter,
+        row.node,
+        roles,
+        row.state,
+        keys,
+        row.invitation,
+        row.enrolled,
+        row.ended,
+    ]
+
+
+@command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")
+def revoke(parsed: Parsed) -> int:
+    """Ends the connections, renewals and tokens of a stolen or retired machine, and closes its
+    invitation. The report lists the shared secrets that it still knows. Run it on another machine,
+    in any datacenter that has a leader. The exit status is 2 if a datacenter has not confirmed.
+    It needs operator = "write" and acl = "write".
+
+    $ proconsul machines revoke dc2/web7
+    """
+    return _revoke(parsed, only_argument(parsed, "machine"))
+
+
+@command(string_flag("node", "The name of the agent."), *_REVOKE_FLAGS)
+def revoke_certificate(parsed: Parsed) -> int:
+    """Does the same as "proconsul machines revoke".
+
+    $ proconsul tls cert revoke -node web7
+    """
+    if not parsed["node"] or parsed.args:
+        raise UsageError("Must specify the agent with -node")
+    return _revoke(parsed, parsed["node"])
+
+
+def _revoke(parsed: Parsed, name: str) -> int:
+    client, as_json = connect(parsed), wants_json(parsed)
+    query = {
+        "node": name,
+        "key": parsed["key"],
+        **{flag: "true" for flag in _SWITCHES if parsed[flag]},
+    }
+    with error_prefix(f"Error revoking {name}"):
+        document = _send(client, query, time.monotonic() + parsed["timeout"])
+    report = decode_report(document, RevocationReport)
+    lines = _lines(report, parsed)
+    out(json.dumps(document, indent=4) if as_json else "\n".join(lines))
+    return 2 if report.unconfirmed else 0
+
+
+def _send(client: Client, query: dict[str, str], deadline: float) -> Any:
+    """Repeats the request until all have confirmed. A response is lost if it passes the revoked server."""
+    document = None
+    while True:
+        try:
+            document = json.loads(client.put(f"{PATH}/revoke", query=query))
+        except ApiError as error:
+            if document is None and error.status < 500:
+                raise
+            if document is None and time.monotonic() >= deadline:
+                raise CommandError(
+                    f"{error}\nIt may have been revoked nevertheless. Repeat this on another machine."
+                ) from None
+        if document is not None:
+            if not document["Unconfirmed"] or time.monotonic() >= deadline:
+                return document
+            query = {**query, "key": document["Machine"]["Keys"][0]}  # never a successor
+        time.sleep(POLL_S)
+
+
+def _lines(report: RevocationReport, parsed: Parsed) -> Iterator[str]:
+    machine, is_done = report.machine, not parsed["dry-run"]
+    assert machine is not None
+    name, key = printable(f"{machine.datacenter}/{machine.node}"), machine.keys[0][:KEY_CHARS]
+    verb = "Revoked" if is_done else "This would revoke"
+    yield f"{verb} {name} ({' and '.join(machine.roles)}, key {key}) and its tokens."
+    if report.closed_invitation:
+        yield f"{verb} the invitation {report.closed_invitation}, with which it joined."
+    if report.confirmed:
+        yield f"Confirmed by {', '.join(report.confirmed)}."
+    for datacenter, reason in report.unconfirmed.items():
+        yield printable(f"NOT CONFIRMED by {datacenter}: {reason}")
+    if report.unconfirmed:
+        keep = " -keep-invitation" * parsed["keep-invitation"]
+        yield "They follow at the next contact. To check that, or to revoke it there now, run:"
+        yield f"     $ proconsul machines revoke{keep} -key {key} {name}"
+    yield "\nErase the machine. If you cannot trust that, it keeps:"
+    yield from numbered(report.exposures)
+    if not is_done:
+        yield "\nNothing was changed."

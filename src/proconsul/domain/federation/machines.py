@@ -1,0 +1,102 @@
+"""The list of machines as operators see it, and the messages of `machines revoke`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from msgspec import field
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
+from proconsul.domain.federation.removal import Exposure
+from proconsul.domain.options import WriteRequest
+from proconsul.wire.gotime import format_time
+
+ACTIVE, REVOKED, REPLACED, REMOVED = "active", "revoked", "replaced", "removed"
+KEY_CHARS = 16
+"""How much of a key's ID is shown."""
+
+
+class MachineSummary(GoStruct, frozen=True):
+    """One enrolment. Times are in RFC 3339, or empty."""
+
+    datacenter: str
+    node: str
+    roles: tuple[str, ...]
+    keys: tuple[str, ...]
+    """Only a machine that has run an older build has several."""
+    invitation: str
+    enrolled: str
+    state: str
+    ended: str
+
+
+class MachineList(GoStruct, frozen=True):
+    machines: tuple[MachineSummary, ...] = ()
+    managed: bool = False
+    """False without the managed CA. Nothing is listed then."""
+    complete: bool = False
+    """False while machines of an older build may be missing."""
+
+
+class RevokeRequest(WriteRequest, frozen=True):
+    """Revokes `node` of the datacenter `target`. The leader of `datacenter` commits that."""
+
+    datacenter: str = ""
+    target: str = ""
+    node: str = ""
+    key: str = ""
+    """The beginning of a key's ID, which selects one of the machines that have had the name."""
+    force: bool = False
+    keep_invitation: bool = False
+    dry_run: bool = False
+
+
+class RevocationReport(GoStruct, frozen=True):
+    """What was done, or would be done. If there is a `refusal`, nothing was changed."""
+
+    refusal: str = ""
+    machine: MachineSummary | None = None
+    closed_invitation: str = ""
+    confirmed: tuple[str, ...] = ()
+    unconfirmed: dict[str, str] = field(default_factory=dict)
+    """The reason for each of the other datacenters."""
+    exposures: tuple[Exposure, ...] = ()
+
+
+def enrolments(record: Membership) -> list[list[ListedMachine]]:
+    """Returns the rows of each enrolment, sorted by name. The present holder of a name comes last."""
+    groups = defaultdict[object, list[ListedMachine]](list)
+    for row in sorted(record.machines.values()):
+        groups[row.place, row.enrolment_id].append(row)
+    return sorted(
+        groups.values(),
+        key=lambda rows: (
+            rows[0].datacenter,
+            rows[0].node,
+            any(map(record.belongs, rows)),
+            rows[0].enrolled_s,
+        ),
+    )
+
+
+def summarize(record: Membership, rows: list[ListedMachine]) -> MachineSummary:
+    """Describes one result of `enrolments`."""
+    valid = list(filter(record.belongs, rows))
+    row = (valid or rows)[0]
+    revoked = record.revocation(Revoked.KEY, row.key_id)
+    ended = revoked or record.revocation(Revoked.MACHINE, row.enrolment_id)
+    return MachineSummary(
+        row.datacenter,
+        row.node,
+        row.roles,
+        tuple(other.key_id for other in valid or rows),
+        row.invitation,
+        _time(row.enrolled_s),
+        ACTIVE if valid else REVOKED if revoked else REPLACED if ended else REMOVED,
+        _time(ended.at_s if ended else 0),
+    )
+
+
+def _time(unix_s: int) -> str:
+    return format_time(unix_s * 10**9) if unix_s else ""

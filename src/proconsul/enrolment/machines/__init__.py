@@ -1,1 +1,0 @@
-"""Enrolled machines: their list, their revocation, and the tokens that they regain by their keys."""

@@ -1,0 +1,1 @@
+"""Gives enrolled machines their lost tokens back, and replaces deleted ones."""

@@ -1,0 +1,224 @@
+"""Lists and revokes machines. The leader of any datacenter answers, so neither needs the primary.
+
+A revocation is a few rows of the membership record. Every server enforces them as soon as it has them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.acl.resolver import TokenResolver
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.catalog.types import CRITICAL
+from proconsul.domain.enrolment.agent_ca import UnmanagedError
+from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.domain.federation import machines as m
+from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment import tokens
+from proconsul.enrolment.agent_ca.listing import revocations_of
+from proconsul.federation.membership import withdrawal
+from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.primary.removal.exposures import machine_exposures
+from proconsul.federation.states.recorded import recorded_state
+from proconsul.raft.node import RaftNode
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
+from proconsul.server.network import ServerNetwork
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+WITHDRAW_S = 5.0
+SERVERS_TO_LOSE_ONE = 3
+
+
+class _Machines:
+    def __init__(
+        self,
+        context: ServerContext,
+        raft: RaftNode,
+        network: ServerNetwork,
+        resolver: TokenResolver,
+        exchange: MembershipExchange,
+    ) -> None:
+        self._context, self._membership, self._router = context, context.membership, network.router
+        self._resolver, self._exchange = resolver, exchange
+        self._withdraw = partial(withdrawal.withdraw, context, raft, network)
+        self._revoking = asyncio.Lock()
+        """Two concurrent revocations might otherwise take the last two servers or gateways."""
+
+    async def list_all(self, _request: DCSpecificRequest, call: Call) -> m.MachineList:
+        call.authorizer.require("operator:read")
+        record = self._membership.refresh()
+        rows = await compute(
+            lambda: tuple(m.summarize(record, rows) for rows in m.enrolments(record))
+        )
+        return m.MachineList(
+            rows, self._context.config.agent_ca.enabled, getattr(record, "is_strict", True)
+        )
+
+    async def withdraw(self, request: m.RevokeRequest, call: Call) -> str:
+        call.authorizer.require("operator:write")
+        return await self._withdraw(request)
+
+    async def revoke(self, request: m.RevokeRequest, call: Call) -> m.RevocationReport:
+        """It may be repeated, to learn which datacenters have confirmed since."""
+        target = request.target.lower() or self._context.datacenter
+        request = replace(request, target=target, node=request.node.lower())
+        await self._authorize(request, call)
+        async with self._revoking:
+            if not (rows := self._select(request)):
+                return m.RevocationReport(self._unknown(request))
+            is_member = any(map(self._membership.current.belongs, rows))
+            if is_member and (objection := await self._release(rows[0], request)):
+                return m.RevocationReport(f"{objection}, or repeat this with -force")
+            invitation = "" if request.keep_invitation else rows[0].invitation
+            if not request.dry_run:
+                await self._commit(rows, invitation)
+        errors = {} if request.dry_run else await self._spread()
+        return m.RevocationReport(
+            machine=m.summarize(self._membership.current, rows),
+            closed_invitation=invitation,
+            confirmed=tuple(name for name, error in errors.items() if not error),
+            unconfirmed={name: error for name, error in errors.items() if error},
+            exposures=tuple(machine_exposures(self._context, rows[0])),
+        )
+
+    async def _authorize(self, request: m.RevokeRequest, call: Call) -> None:
+        """A local token, or a policy for this datacenter only, gives no power over another one."""
+        context, authorizers = self._context, [call.authorizer]
+        if request.target != context.datacenter:
+            authorizers.append(
+                await self._resolver.resolve_in(request.target, request.token, default_allow=False)
+            )
+        for authorizer in authorizers:
+            authorizer.require("operator:write")
+            authorizer.require("acl:write")
+
+    def _select(self, request: m.RevokeRequest) -> list[ListedMachine]:
+        """Returns the keys of all present holders of the name, or else those of the last one."""
+        record = self._membership.refresh()
+        found = [
+            rows
+            for rows in m.enrolments(record)
+            if (rows[0].datacenter, rows[0].node) == (request.target, request.node)
+            and any(row.key_id.startswith(request.key) for row in rows)
+        ]
+        present = [rows for rows in found if any(map(record.belongs, rows))]
+        return [row for rows in present or found[-1:] for row in rows]
+
+    def _unknown(self, request: m.RevokeRequest) -> str:
+        if not self._context.config.agent_ca.enabled:
+            return str(UnmanagedError(self._context.datacenter))
+        name, key = f"{request.target}/{request.node}"[:128], " with this key" * bool(request.key)
+        upgrade = (
+            ""
+            if getattr(self._membership.current, "is_strict", True)
+            else ", and upgrade all servers"
+        )
+        return f"no machine {name!r} is listed{key}: see `proconsul machines list`{upgrade}"
+
+    async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> str:
+        """Frees a server's vote. Unless forced, it returns instead why the datacenter needs the machine."""
+        name, datacenter = machine.node, machine.datacenter
+        servers = {
+            row.node for row in self._membership.current.members(datacenter) if row.is_server
+        }
+        if not request.force and servers == {name}:
+            return (
+                f"{name} is the last server of {datacenter}: first add another, or give the datacenter up"
+                f" with `proconsul federation remove {datacenter}`"
+            )
+        if not request.force and GATEWAY in machine.roles and not self._has_other_gateway(machine):
+            return (
+                f"{datacenter} has no other working gateway: first add one with `proconsul federation"
+                f" invite -role gateway {datacenter}`"
+            )
+        objection = await self._free_vote(request, len(servers)) if machine.is_server else ""
+        return "" if request.force else objection
+
+    def _has_other_gateway(self, machine: ListedMachine) -> bool:
+        record, datacenter = self._membership.current, machine.datacenter
+        state = (
+            recorded_state(record, datacenter)
+            or self._context.store.federation.get(datacenter).value
+        )
+        healthy = {
+            row.node.node.lower()
+            for row in (state and state.mesh_gateways) or ()
+            if all(check.status != CRITICAL for check in row.checks or ())
+        }
+        return any(row.node in healthy - {machine.node} for row in record.members(datacenter))
+
+    async def _free_vote(self, request: m.RevokeRequest, servers: int) -> str:
+        if request.target == self._context.datacenter:
+            return await self._withdraw(request)
+        try:
+            async with asyncio.timeout(WITHDRAW_S):
+                return await self._context.call(
+                    methods.MACHINES_WITHDRAW, replace(request, datacenter=request.target)
+                )
+        except (ProconsulError, TimeoutError) as error:
+            if servers >= SERVERS_TO_LOSE_ONE:
+                return ""
+            return (
+                f"{request.target} would lose its quorum, because it cannot be asked to take"
+                f" {request.node} out of Raft ({str(error) or 'timeout'}): run this command there"
+            )
+
+    async def _commit(self, rows: list[ListedMachine], invitation: str) -> None:
+        record, now_s = self._membership.refresh(), self._context.unix_ns() // 10**9
+        # A key's own row comes last. It marks the revocation as complete, so that a repetition does not
+        # revoke the signers that were made since.
+        pending = [row for row in rows if not record.revocation(Revoked.KEY, row.key_id)]
+        revocations = [
+            new for row in pending for new in revocations_of(record, row, now_s, m.REVOKED)
+        ]
+        if invitation:
+            revocations.append(Revocation(Revoked.INVITATION, invitation, now_s))
+        await self._membership.commit(*sorted(revocations, key=lambda row: row.kind is Revoked.KEY))
+        await tokens.reconcile(self._context)
+        if pending:
+            log.warning(
+                "an operator revoked a machine: datacenter=%s node=%s",
+                rows[0].datacenter,
+                rows[0].node,
+            )
+
+    async def _spread(self) -> dict[str, str]:
+        """Returns for each datacenter why it does not enforce the record yet, or "" if it does."""
+        errors = {self._context.datacenter: "", **await self._exchange.spread()}
+        listed = {row.datacenter for row in self._membership.current.members()}
+        for name in listed.union(self._router.datacenters()):
+            if not all(row.has(Capability.MEMBERSHIP) for row in self._router.servers(name)):
+                errors[name] = "some of its servers have to be upgraded"
+            errors.setdefault(name, "none of its servers is known")
+        return dict(sorted(errors.items()))
+
+
+def machines(
+    context: ServerContext,
+    raft: RaftNode,
+    network: ServerNetwork,
+    resolver: TokenResolver,
+    exchange: MembershipExchange,
+) -> Subsystem:
+    """Returns the subsystem."""
+    handlers = _Machines(context, raft, network, resolver, exchange)
+    return Subsystem(
+        [
+            Endpoint(methods.MACHINES_LIST, Cost.ROWS, handlers.list_all),
+            Endpoint(methods.MACHINES_REVOKE, Cost.WRITE, handlers.revoke),
+            Endpoint(methods.MACHINES_WITHDRAW, Cost.WRITE, handlers.withdraw),
+        ],
+        partial(withdrawal.deregister_revoked, context),
+        leader_routines={"revoked-nodes": partial(withdrawal.deregister_forever, context)},
+    )

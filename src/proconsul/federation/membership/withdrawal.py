@@ -1,0 +1,84 @@
+"""What a machine's own datacenter does for its revocation: it frees the vote, and clears the catalog."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from proconsul.domain.catalog.types import SERF_CHECK_ID, DeregisterRequest
+from proconsul.domain.errors import DomainError, NoLeaderError
+from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.log.messages import MessageType
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.departure import hand_over
+from proconsul.server.network import ServerNetwork
+from proconsul.wire.raft import Suffrage
+
+log = logging.getLogger("proconsul.federation")
+
+PING_S, CHANGE_S = 2.0, 5.0
+
+
+async def withdraw(
+    context: ServerContext, raft: RaftNode, network: ServerNetwork, request: RevokeRequest
+) -> str:
+    """Takes a server out of Raft while it can still vote for that. Returns the reason if it is needed.
+
+    If the revocation does not follow, the leader adds the server again. If this server is the one, it hands
+    its leadership over and raises `NoLeaderError`, so that the request is repeated at its successor.
+    """
+    voters = {
+        peer.id for peer in raft.configuration()[0].servers if peer.suffrage is Suffrage.VOTER
+    }
+    servers = [row for row in network.router.servers(context.datacenter) if row.id in voters]
+    if not (leaving := {row.id for row in servers if row.node.lower() == request.node}):
+        return ""
+    # Gossip would report a failure too late.
+    deadline, ping = asyncio.get_running_loop().time() + PING_S, network.connections.ping
+    pings = (ping(row.destination, deadline) for row in servers if row.id not in leaving)
+    responding, remaining = sum(await run_concurrently("ping", pings)), len(voters - leaving)
+    if 2 * responding <= remaining:
+        return (
+            f"{context.datacenter} would lose its quorum, because {responding} of its {remaining}"
+            " other voters respond: first start or add a server"
+        )
+    if request.dry_run:
+        return ""
+    if context.config.identity.node_id in leaving:
+        await hand_over(raft)
+        if raft.is_leader:
+            raise DomainError(f"no other server took the leadership from {request.node}")
+        raise NoLeaderError
+    for server_id in leaving:
+        await raft.remove_server(server_id, asyncio.get_running_loop().time() + CHANGE_S)
+    return ""
+
+
+async def deregister_revoked(context: ServerContext) -> None:
+    """Removes the nodes of revoked machines from the catalog, so that they get no traffic."""
+    record, datacenter, catalog = (
+        context.membership.refresh(),
+        context.datacenter,
+        context.store.catalog,
+    )
+    if datacenter in record.roles.removed:
+        return  # it may go on by itself
+    names = {row.node for row in record.machines.values() if row.datacenter == datacenter}
+    for name in sorted(names - {row.node for row in record.members(datacenter)}):
+        node = catalog.node_row(name)
+        # An external node may use the name again.
+        if node is not None and (node.id or catalog.check(name, SERF_CHECK_ID)):
+            log.info("deregistering member: member=%s reason=revoked", name)
+            await context.apply(
+                MessageType.DEREGISTER, DeregisterRequest(datacenter=datacenter, node=name)
+            )
+
+
+async def deregister_forever(context: ServerContext) -> None:
+    """A leader routine."""
+    while True:
+        record = context.membership.refresh()
+        await deregister_revoked(context)
+        await context.membership.next_change(record)

@@ -1,0 +1,72 @@
+/** The enrolled machines of all datacenters, including those whose access has ended. */
+
+import { date, relative, title } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { poll } from "../lib/live.js";
+import { parameter } from "../lib/route.js";
+import { picker, searchBox, searched } from "../parts/controls.js";
+import { status } from "../parts/icons.js";
+import { heading, notice } from "../parts/layout.js";
+import { OPERATOR_READ } from "../parts/reads.js";
+import { answered, statePage } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+/** @import {Machine, MachineList} from "../../types/federation.js" */
+/** @import {Tone} from "../parts/icons.js" */
+
+const KEY_CHARS = 16;
+/** @type {Record<string, Tone>} */
+const TONES = { active: "good", revoked: "bad", replaced: "unknown", removed: "unknown" };
+
+export function machines() {
+  return [
+    heading("Machines", "Every machine that was enrolled, in all datacenters. Only active ones may connect."),
+    answered(poll("operator/machines", { stale: 1 }, { everyMs: 3000 }), OPERATOR_READ, overview),
+  ];
+}
+
+/** @param {MachineList} list */
+function overview({ Machines, Managed, Complete }) {
+  if (!Managed)
+    return statePage("shield", "No machines are enrolled", "The servers do not manage the agents' certificates.");
+  const state = parameter("state");
+  /** @type {[string, string][]} */
+  const states = Object.keys(TONES).map((name) => [name, title(name)]);
+  const matching = searched(Machines, (row) => [nameOf(row), row.Invitation, ...row.Roles, ...row.Keys].join(" "));
+  return html`
+    ${!Complete && notice("warn", "Machines may be missing", "Upgrade the servers of all datacenters.")}
+    <section class="card">
+      <header class="filters">
+        ${searchBox("Search machines")}
+        ${picker("State", "state", [["", "All states"], ...states])}
+      </header>
+      ${table(
+        "Machines",
+        matching.filter((row) => !state || row.State === state),
+        [
+          { name: "Machine", cell: (row) => html`<div class="clipped" title=${nameOf(row)}>${nameOf(row)}</div>` },
+          { name: "State", width: "120px", cell: (row) => status(TONES[row.State], title(row.State)) },
+          { name: "Roles", kind: "wide", cell: (row) => row.Roles.join(", ") },
+          { name: "Key", kind: "wide", width: "170px", cell: key },
+          { name: "Invitation", kind: "wide", cell: (row) => html`<span class="mono">${row.Invitation}</span>` },
+          { name: "Enrolled", kind: "wide", cell: (row) => time(row.Enrolled) },
+          { name: "Ended", kind: "wide", cell: (row) => time(row.Ended) },
+        ],
+      )}
+    </section>`;
+}
+
+/** @param {Machine} machine */
+function nameOf({ Datacenter, Node }) {
+  return `${Datacenter}/${Node}`;
+}
+
+/** @param {Machine} machine */
+function key({ Keys }) {
+  return html`<span class="mono" title=${Keys.join(" ")}>${Keys[0].slice(0, KEY_CHARS)}</span>`;
+}
+
+/** @param {string} at In RFC 3339, or empty. */
+function time(at) {
+  return at && html`<time class="muted" datetime=${at} title=${date(at)}>${relative(at)}</time>`;
+}

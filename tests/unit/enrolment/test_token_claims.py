@@ -1,0 +1,109 @@
+"""What a machine's key can claim, and what becomes of the tokens of older builds."""
+
+from __future__ import annotations
+
+import uuid
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment import token_claims
+from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
+from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.token_ledger import token_hash
+from proconsul.domain.log.messages import MessageType
+from proconsul.enrolment import tokens
+from proconsul.enrolment.client import enrol
+from proconsul.pki.agent_ca import new_key
+from proconsul.pki.token_claims import sign_claim
+from proconsul.rpc import methods
+from proconsul.util.errors import ProconsulError
+from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+
+cluster = pytest.fixture(started_primary, name="cluster")
+SECRET = "bbbbbbbb-0000-4000-8000-000000000001"
+CLAIM = TokenClaim(held=(HeldToken("dns", SECRET, is_own=True),))
+
+
+async def client(cluster: Cluster) -> tuple[str, str]:
+    """Enrols web, and returns its certificate and its key."""
+    key = new_key()
+    return (
+        await enrol(await cluster.invite("dc1", "client"), applicant("web", key=key))
+    ).certificate, key
+
+
+async def write_as_an_older_build(cluster: Cluster) -> None:
+    token = ACLToken(
+        accessor_id=str(uuid.uuid4()),
+        secret_id=SECRET,
+        description="dns token of enrolled node web in dc1",
+    )
+    await cluster.first.context.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
+
+
+async def test_only_the_key_of_a_listed_machine_claims_a_token(cluster: Cluster) -> None:
+    certificate, key = await client(cluster)
+    altered = replace(sign_claim(TokenClaim(), certificate, key), held=CLAIM.held)
+    for forged in (altered, sign_claim(CLAIM, certificate, new_key())):
+        with pytest.raises(ProconsulError, match="not signed"):
+            await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, forged)
+    await cluster.first.call(methods.MACHINES_REVOKE, RevokeRequest(ROOT, node="web"))
+    with pytest.raises(ProconsulError, match="is revoked"):
+        await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, sign_claim(CLAIM, certificate, key))
+    assert not await cluster.first.call(
+        methods.MACHINES_RETURN_TOKENS, LostTokens(ROOT, secrets=(SECRET,))
+    )
+    assert not cluster.has_token(SECRET)
+
+
+async def test_a_machine_gets_no_token_of_another_role_and_touches_none_of_others(
+    cluster: Cluster,
+) -> None:
+    own, others = await client(cluster), cluster.initial_tokens["dns"]
+    before = cluster.first.context.membership.current
+    for held in (
+        HeldToken("replication", SECRET, True),
+        HeldToken("gateway", SECRET, True),
+        HeldToken("dns", SECRET, False),
+        *(HeldToken("dns", secret, True) for secret in (ROOT, others, "anonymous", "weak", "")),
+    ):
+        claim = sign_claim(TokenClaim(held=(held,), retired=(token_hash(others),)), *own)
+        assert not (await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, claim)).accessors
+    after = cluster.first.context.membership.current
+    assert (after.tokens, after.revocations) == (before.tokens, before.revocations)
+
+
+async def test_a_machine_cannot_fill_the_record(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(token_claims, "TOKENS_MAX", 2)
+    with pytest.raises(ProconsulError, match="has had 2 tokens"):
+        await cluster.first.call(
+            methods.MACHINES_CLAIM_TOKENS, sign_claim(CLAIM, *await client(cluster))
+        )
+
+
+async def test_a_token_of_an_older_build_is_listed_and_ends_with_its_machine(
+    cluster: Cluster,
+) -> None:
+    context = cluster.first.context
+    await write_as_an_older_build(cluster)
+    await tokens.reconcile(context)
+    await context.membership.commit(ListedMachine("dc1", "web", "key", "id", ("client",)))
+    assert context.membership.ledger.restorable(SECRET)
+    await cluster.first.call(methods.MACHINES_REVOKE, RevokeRequest(ROOT, node="web"))
+    assert not cluster.has_token(SECRET)
+
+
+async def test_a_token_from_an_older_snapshot_does_not_pass_to_a_successor(
+    cluster: Cluster,
+) -> None:
+    await client(cluster)
+    await write_as_an_older_build(cluster)
+    with pytest.raises(AclNotFoundError):
+        await cluster.first.acl.resolve(SECRET)
