@@ -105,7 +105,13 @@ class ClientCore:
         self.reader: ConditionalReader = self._calls
         self._failed_servers: dict[str, str] = {}
         """The gossip addresses of the servers that have failed and not left, by name."""
-        self._role_hints = RoleHints(self._fetch_primary)
+        self._hints = {"role-hints": RoleHints(self._fetch_primary)}
+        if config.agent_ca.enabled and self.tls and config.data_path:
+            from proconsul.enrolment.agent_ca.server_keys import ServerKeys  # it loads X.509
+
+            source = config.addresses.rpc_bind[0]
+            keys = ServerKeys(identity, self.tls, self.pool, config.data_path, source)
+            self._hints["server-keys"] = keys.hints
         self._promotion = Promotion()
         self.acl = self._token_resolver()
         self.views: HealthViews | None = None
@@ -152,7 +158,8 @@ class ClientCore:
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise("rejoin", self._rejoin)
         _ = self._scope.supervise("acl-cache", self.acl.watch_remote_rows)
-        _ = self._scope.supervise("role-hints", self._role_hints.run)
+        for name, hints in self._hints.items():
+            _ = self._scope.supervise(name, hints.run)
 
     async def _fetch_primary(self, server: Destination, _digest: str) -> None:
         method, deadline = methods.FEDERATION_ROLES, asyncio.get_running_loop().time() + FETCH_S
@@ -200,7 +207,8 @@ class ClientCore:
 
     def _event(self, event: PoolEvent) -> None:
         if isinstance(event, MemberEvent):
-            self._role_hints.members_changed(event)
+            for hints in self._hints.values():
+                hints.members_changed(event)
             for member in event.members:
                 server = server_of(member)
                 if server is None or server.datacenter != self.config.identity.datacenter:

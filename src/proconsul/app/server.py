@@ -19,12 +19,12 @@ from proconsul.cluster import membership_file
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.versions import may_vote
+from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.recovery import RecoveryGate
 from proconsul.federation.membership.restore import amendment
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.primary.fence import WriteFence
-from proconsul.federation.primary.removal.enforcement import keep_out
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.reporter import StatusReporter
 from proconsul.federation.transport.gateway_federation import Federation
@@ -310,6 +310,7 @@ class Server:
         digest = await asyncio.to_thread(pending_digest, data_dir) if data_dir else ""
         takeover = Takeover(self.config, self.raft, self.network) if digest else None
         membership = self.context.membership
+        membership.on_change = partial(admit_by, self.context, self.port, self.tls)
         if data_dir and self.config.agent_ca.enabled:
             membership.learn(await asyncio.to_thread(membership_file.read, data_dir))
             _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
@@ -330,7 +331,7 @@ class Server:
         _ = self._scope.supervise("stall", partial(self.readiness.stall.run, self._stall_changed))
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
-            "removal", partial(keep_out, self.context, self.network, self.port, self.federation)
+            "removal", partial(keep_out, self.context, self.network, self.federation)
         )
         for subsystem in self.subsystems:
             for name, loop in subsystem.loops.items():

@@ -1,6 +1,6 @@
-"""A server's own copy of the membership record, which it needs before Raft has a leader (ADR 38).
+"""An agent's own copy of the membership record, which it needs before Raft has a leader (ADR 38).
 
-Both functions block.
+A client has only the rows about its servers. Both functions block.
 """
 
 from __future__ import annotations

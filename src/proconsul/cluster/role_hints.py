@@ -1,4 +1,4 @@
-"""Notices in gossip that a server knows of a promotion or a removal (ADR 22).
+"""Notices in gossip that a server knows of a promotion, a removal or other servers (ADRs 22 and 38).
 
 Anybody with the gossip key can forge a tag, so a tag is only a reason to ask that server. The response is
 believed because we dialled the server and verified its certificate.
@@ -14,6 +14,7 @@ from itertools import islice
 from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.rpc.dialer import Destination
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
@@ -24,14 +25,16 @@ ROLES_TAG = "roles"
 """A digest of a server's roles. It is missing until a datacenter is promoted or removed."""
 FETCH_S = 4.0
 FETCHES_MAX = 16
-RETRY_S = 0.5
+RETRY_S, RETRY_S_MAX = 0.5, 4.0
 
 
 class RoleHints:
     """Awaits `fetch(server, digest)` for each server that appears with the tag, until that succeeds."""
 
-    def __init__(self, fetch: Callable[[Destination, str], Awaitable[None]]) -> None:
-        self._fetch = fetch
+    def __init__(
+        self, fetch: Callable[[Destination, str], Awaitable[None]], tag: str = ROLES_TAG
+    ) -> None:
+        self._fetch, self._tag = fetch, tag
         self._pending: dict[str, tuple[Destination, str]] = {}
         self._added = asyncio.Event()
 
@@ -40,14 +43,16 @@ class RoleHints:
         is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
         for member in event.members:
             self._pending.pop(member.name, None)
-            if is_alive and ROLES_TAG in member.tags and (server := server_of(member)):
-                self._pending[member.name] = server.destination, member.tags[ROLES_TAG]
+            if is_alive and self._tag in member.tags and (server := server_of(member)):
+                self._pending[member.name] = server.destination, member.tags[self._tag]
                 self._added.set()
 
     async def run(self) -> None:
         """Fetches until it is cancelled."""
+        backoff = Backoff(RETRY_S, RETRY_S_MAX)
         while True:
-            await wait_for_event(self._added, RETRY_S if self._pending else None)
+            if await wait_for_event(self._added, backoff.fail() if self._pending else None):
+                backoff.reset()
             self._added.clear()
             batch = list(islice(self._pending.items(), FETCHES_MAX))
             await run_concurrently("role-hints", (self._try(*item) for item in batch))
@@ -56,7 +61,7 @@ class RoleHints:
         try:
             await self._fetch(*hint)
         except (ProconsulError, TimeoutError) as error:
-            log.debug("failed to fetch the roles of the datacenters from %s: %s", name, error)
+            log.debug("failed to fetch the %s that %s announces: %s", self._tag, name, error)
             if name in self._pending:
                 self._pending[name] = self._pending.pop(name)  # the others are tried first
         else:

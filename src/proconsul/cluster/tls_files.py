@@ -3,7 +3,6 @@
     ca.pem          the trusted roots; public
     agent.pem       the certificate chain and its key, in one file so that they change together
     listing.json    the machine's row of the membership record, which proves its enrolment
-    trust.json      on servers: the CA's public state, which outlives the restore of an old snapshot
     first-ca.json   only on the first server, and only until its Raft state has the root's key
 
 All functions block and may raise `OSError`. Each file is replaced atomically and durably.
@@ -21,9 +20,9 @@ import msgspec
 
 from proconsul.cluster import membership_file
 from proconsul.domain.base import prepared
-from proconsul.domain.enrolment.agent_ca import AgentCaState, AgentName, Issued, Signer, Trust
+from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.domain.enrolment.machines import SERVER, Enrolment
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import UNLISTED_KEYS, ListedMachine, Membership
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of
@@ -38,27 +37,19 @@ log = logging.getLogger("proconsul.agent.certificates")
 
 FIRST_CA_FILE = "tls/first-ca.json"
 LISTING_FILE = "tls/listing.json"
-TRUST_FILE = "tls/trust.json"
 
 
 def create_first(
     data_dir: Path,
     name: AgentName,
     domain: str = defaults.DOMAIN,
-    signer: Signer | None = None,
     *,
     roles: tuple[str, ...] = (SERVER,),
-    record: Membership | None = None,
 ) -> Signer:
-    """Creates the CA and the membership record, and enrols the first server. Replaces earlier files.
-
-    With the `signer` and the `record` of a snapshot, that federation is continued.
-    """
-    root, record = signer or agent_ca.create_root(1, datetime.now(UTC)), record or Membership()
-    if signer is None:
-        record = Membership.of(AgentCaState(Trust()).with_root(name.datacenter, root).trust)
+    """Creates the CA and the membership record, and enrols the first server. Replaces earlier files."""
+    root = agent_ca.create_root(1, datetime.now(UTC))
+    record = Membership.of(Trust().with_root(name.datacenter, root), UNLISTED_KEYS)
     atomic_file.write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
-    (data_dir / TRUST_FILE).unlink(missing_ok=True)
     enrol_offline(data_dir, name, roles, root, record, domain)
     return root
 
@@ -105,7 +96,7 @@ def _install_identity(data_dir: Path, key: str, issued: Issued, record: Membersh
 
 
 def read_listing(data_dir: Path) -> ListedMachine | None:
-    """Returns the machine's own row. A machine that an older build enrolled may have none yet."""
+    """Returns the machine's own row. A machine that an older build enrolled has none."""
     return _read(data_dir / LISTING_FILE, ListedMachine)
 
 
@@ -128,20 +119,6 @@ def install(data_dir: Path, key: str, issued: Issued) -> None:
 def read_first_ca(data_dir: Path) -> Signer | None:
     """Returns the root that `create_first` has saved, if it is still there."""
     return _read(data_dir / FIRST_CA_FILE, Signer)
-
-
-def read_trust(data_dir: Path) -> Trust | None:
-    """Returns the saved state of the CA, unless the machine was enrolled under another root since."""
-    trust = _read(data_dir / TRUST_FILE, Trust)
-    if trust is None or not trust.roots:
-        return None
-    bundle = (data_dir / defaults.AGENT_CA_FILE).read_text(encoding="ascii", errors="replace")
-    return trust if trust.roots[-1].certificate in bundle else None
-
-
-def write_trust(data_dir: Path, trust: Trust) -> None:
-    """Saves the state of the CA."""
-    atomic_file.write(data_dir / TRUST_FILE, msgspec.json.encode(trust).decode())
 
 
 def _read(path: Path, kind: type[T]) -> T | None:

@@ -319,9 +319,9 @@ class GossipPool:
         """Marks a failed member as left. `prune` also forgets it. Raises `SerfError`."""
         await self._submit(lambda serf, now: serf.force_leave(name, now, prune=prune))
 
-    async def exclude(self, suffixes: tuple[str, ...]) -> None:
-        """Forgets and ignores the members whose names end with a suffix, until the next call."""
-        await self._submit(lambda serf, now: serf.exclude(suffixes, now))
+    async def exclude(self, matches: Callable[[str], bool]) -> None:
+        """Forgets and ignores the members whose names match, until the next call."""
+        await self._submit(lambda serf, now: serf.exclude(matches, now))
 
     async def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replaces this node's tags. Raises `SerfError` if they are too long."""

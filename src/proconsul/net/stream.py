@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Protocol, runtime_checkable
+from typing import Protocol, TypeAlias, runtime_checkable
 
 from msgspec import Struct
 
@@ -43,6 +43,15 @@ class PeerInfo(Struct, frozen=True):
     """The URIs in the verified certificate, which identify services of the mesh."""
     key_id: str = ""
     """SHA-256 of the public key (hex), if the verified certificate is from the agents' managed CA."""
+
+
+Refusal: TypeAlias = Callable[[PeerInfo], str]
+"""Describes a peer that is refused, such as "a machine that is revoked". Returns "" for any other."""
+
+
+def admit_all(_peer: PeerInfo) -> str:
+    """The `Refusal` that refuses nobody."""
+    return ""
 
 
 @runtime_checkable

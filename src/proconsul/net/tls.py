@@ -16,14 +16,15 @@ from typing import cast
 
 from proconsul.domain.federation.server_names import URI_PREFIX
 from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
-from proconsul.net.stream import PeerInfo, PushStream, Receiver
-from proconsul.net.tls_config import requested_name, withdrawal_of
+from proconsul.net.stream import PeerInfo, PushStream, Receiver, Refusal, admit_all
+from proconsul.net.tls_config import filter_of, requested_name, withdrawal_of
 from proconsul.net.tls_errors import (
     TlsAlpnError,
     TlsEofError,
     TlsError,
     TlsNameError,
     TlsTimeoutError,
+    TlsUnlistedError,
     translate,
 )
 from proconsul.net.tls_handshake import QUEUED_SHARE, HandshakeInput, handshake_step
@@ -126,6 +127,8 @@ class TlsStream:
     ) -> None:
         self._lower, self.context = lower, context
         self._is_withdrawn = withdrawal_of(context)
+        self._filter = filter_of(context)
+        self._admitted_by: Refusal = admit_all
         self._head, self._record_left = b"", 0
         """The received part of the next record's header, and how many bytes the current record lacks."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -177,8 +180,8 @@ class TlsStream:
         if self._handshake_input is not None:
             self._handshake_input.add(data)
             return
-        if self._is_withdrawn():
-            self._fail(StreamError(_WITHDRAWN))
+        if error := self._objection():
+            self._fail(error)
             self._lower.abort()
             return
         self._incoming.write(data)
@@ -262,9 +265,9 @@ class TlsStream:
             raise copy_error(self.failure)
         if self._closing or self._eof_sent:
             raise StreamError("stream is closed")
-        if self._is_withdrawn():
+        if objection := self._objection():
             self._lower.abort()
-            raise StreamError(_WITHDRAWN)
+            raise objection
         try:
             written = self._ssl.write(data)
             if written < len(data):
@@ -297,6 +300,14 @@ class TlsStream:
         self._buffer.on_end = callback
 
     # -- inner workings
+
+    def _objection(self) -> StreamError | None:
+        """Returns the reason if the peer may no longer be trusted."""
+        if (refusal := self._filter.refusal) is not self._admitted_by:
+            if reason := refusal(self._peer):
+                return TlsUnlistedError(reason)
+            self._admitted_by = refusal
+        return StreamError(_WITHDRAWN) if self._is_withdrawn() else None
 
     async def _drive_handshake(self, deadline: float) -> None:
         """Continues the handshake until it has succeeded or `failure` is set."""

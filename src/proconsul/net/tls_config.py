@@ -10,12 +10,15 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import ClassVar
 
 from msgspec.structs import replace
 
+from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL
 from proconsul.net import trust
+from proconsul.net.stream import Refusal, admit_all
 from proconsul.settings.tls import Tls
 from proconsul.util.errors import ConfigError
 from proconsul.util.section import Section
@@ -93,6 +96,13 @@ class AutoTls(Section, frozen=True):
         )
 
 
+@dataclass
+class ServerFilter:
+    """Decides which servers may be dialled. Open connections apply a new rule before their next byte."""
+
+    refusal: Refusal = admit_all
+
+
 class TlsContexts:
     """The `SSLContext`s of one agent. The constructor and `reload` report errors in files."""
 
@@ -101,6 +111,8 @@ class TlsContexts:
         self._configured, self._auto = config, AutoTls()
         self.config = self._loaded = config
         self._withdrawn = threading.Event()
+        self._further_roots: tuple[str, ...] = ()
+        self.servers = ServerFilter()
         self.reload(config)
 
     @property
@@ -135,6 +147,11 @@ class TlsContexts:
         self._configured, self.config, self._loaded = configured, config, loaded
         self._contexts = {}
 
+    def trust_also(self, roots: tuple[str, ...]) -> None:
+        """Replaces the roots (PEM) that count between agents in addition to the configured ones."""
+        if roots != self._further_roots:
+            self._further_roots, self._contexts = roots, {}
+
     def mark_connections(self) -> threading.Event:
         """Returns an event that, once set, fails all connections made until now at their next use."""
         marked, self._withdrawn = self._withdrawn, threading.Event()
@@ -164,7 +181,11 @@ class TlsContexts:
     def client(self, *, verify: bool = True, alpn: str | None = None) -> ssl.SSLContext:
         """Returns a context for dialling. `verify` requires a chain to our CA, but checks no names."""
         names = (alpn,) if alpn else ()
-        return self._get("client", verify, names)
+        return self._get("introduction" if alpn == MEMBERSHIP_PROTOCOL else "client", verify, names)
+
+    def for_introductions(self) -> ssl.SSLContext:
+        """Returns a context for dialling that ignores `servers`. The caller checks the peer's key itself."""
+        return self._get("introduction", True, ())
 
     def for_checks(self, verify: bool, alpn: str = "") -> ssl.SSLContext:
         """Returns a context that also verifies names. Without a CA of ours, it trusts the system's."""
@@ -180,7 +201,10 @@ class TlsContexts:
         context = contexts.get(key)
         if context is None:
             withdrawn = self._withdrawn  # read first, so that it is never newer than the roots
-            context = _build(self._loaded, role, verify=verify)
+            loaded, further = self._loaded, () if role == "check" else self._further_roots
+            context = _build(replace(loaded, ca_pems=loaded.ca_pems + further), role, verify=verify)
+            if role == "client":
+                context.__dict__["servers"] = self.servers
             context.__dict__["withdrawn"] = withdrawn
             if alpn:
                 context.set_alpn_protocols(list(alpn))
@@ -194,6 +218,11 @@ def withdrawal_of(context: ssl.SSLContext) -> Callable[[], bool]:
     """Returns a test whether the connections of this context must end, since it trusted a retired root."""
     withdrawn: threading.Event | None = context.__dict__.get("withdrawn")
     return bool if withdrawn is None else withdrawn.is_set
+
+
+def filter_of(context: ssl.SSLContext) -> ServerFilter:
+    """Returns the filter that applies to the connections of this context."""
+    return context.__dict__.get("servers") or ServerFilter()
 
 
 def _remember_name(connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:

@@ -44,6 +44,13 @@ class TlsNameError(TlsError):
         self.needed, self.offered = needed, tuple(offered)
 
 
+class TlsUnlistedError(TlsError):
+    """The certificate is valid, but the membership record does not admit its key."""
+
+    def __init__(self, refusal: str) -> None:
+        super().__init__(f"refusing {refusal}; see `proconsul machines list`")
+
+
 class TlsUnknownAuthorityError(TlsError):
     """The verifying side does not know the CA that signed the certificate."""
 

@@ -1,6 +1,9 @@
-"""Signs the rows of machines, so that a machine can prove its enrolment to a server that lacks its row."""
+"""Signs and verifies rows of the membership record, so that they count whoever presents them (ADR 38)."""
 
 from __future__ import annotations
+
+from collections.abc import Container
+from typing import TypeVar
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
@@ -10,11 +13,14 @@ from msgspec import json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership import Endorsement, ListedMachine, Membership
+from proconsul.domain.federation.roles import Roles
 from proconsul.pki.certificates import key_id, load_key
 
+RowT = TypeVar("RowT", ListedMachine, Endorsement)
 
-def sign_listing(signer: Signer, row: ListedMachine) -> ListedMachine:
+
+def sign_listing(signer: Signer, row: RowT) -> RowT:
     """Returns the row with the signer's public key and signature."""
     private = load_key(signer.key)
     assert isinstance(private, ec.EllipticCurvePrivateKey)
@@ -23,7 +29,7 @@ def sign_listing(signer: Signer, row: ListedMachine) -> ListedMachine:
     return replace(row, signer=public.hex(), signature=signature.hex())
 
 
-def signer_of(row: ListedMachine) -> str:
+def signer_of(row: ListedMachine | Endorsement) -> str:
     """Returns the ID of the key that has signed the row, or "" if it has no valid signature.
 
     Anybody can sign a row. The caller decides whether that key counts.
@@ -37,7 +43,39 @@ def signer_of(row: ListedMachine) -> str:
     return key_id(public).hex()
 
 
-def _signed_bytes(row: ListedMachine) -> bytes:
+def vouched(record: Membership, rows: Membership, issuers: Container[str] | None) -> Membership:
+    """Returns the trust and the machines in `rows` that a valid signer of `record` has signed.
+
+    Only the signers of the datacenters in `issuers` count, or all if that is None. Endorsements lead from
+    the signers that `record` knows to their successors.
+    """
+
+    def keys(known: Membership) -> set[str]:
+        return {
+            row.key_id
+            for row in known.valid_signers()
+            if issuers is None or row.datacenter in issuers
+        }
+
+    found = Membership()
+    pending = {signer_of(row): row for row in rows.endorsements.values()}
+    while ready := pending.keys() & (valid := keys(record.merged(found))):
+        for endorsement in map(pending.pop, ready):
+            found = found.merged(Membership.of(endorsement, endorsement.trust))
+    new = (row for row in rows.machines.values() if record.machines.get(row.id) != row)
+    machines = [row for row in new if signer_of(row) in valid]
+    # An enrolment also proves that its datacenter was admitted again.
+    roles = (
+        Roles(removals={row.datacenter: 2 * row.incarnation})
+        for row in machines
+        if row.incarnation > 0
+    )
+    return found.merged(Membership.of(*machines, *roles))
+
+
+def _signed_bytes(row: ListedMachine | Endorsement) -> bytes:
+    if isinstance(row, Endorsement):
+        return json.encode(("proconsul endorsed trust 1", row.trust))
     identity = row.datacenter, row.incarnation, row.node, row.roles, row.key_id
     enrolment = row.enrolment_id, row.invitation, row.enrolled_s
     return json.encode(("proconsul listed machine 1", *identity, *enrolment))

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
+from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ class Purpose(Enum):
     RPC_GRPC = (8, "consul/rpc-grpc")
     WAN_GOSSIP_PACKET = (None, "consul/wan-gossip/packet")
     WAN_GOSSIP_STREAM = (None, "consul/wan-gossip/stream")
-    MEMBERSHIP = (None, "proconsul/membership")
+    MEMBERSHIP = (None, MEMBERSHIP_PROTOCOL)
 
     def __init__(self, type_byte: int | None, alpn: str) -> None:
         self.type_byte = type_byte

@@ -39,6 +39,8 @@ class MembershipTracker:
         """It is replaced and never changed, so that other threads may read it."""
         self.changed = Signal()
         """Fires when `current` changes."""
+        self.on_change: Callable[[Membership], None] = lambda _record: None
+        """Is called before anything else can act on a change."""
         self.on_promotion: Callable[[], None] = lambda: None
         self._stored: dict[str, str] = {}
         """The rows in Raft at `_stored_version`."""
@@ -78,6 +80,7 @@ class MembershipTracker:
         if merged == before:
             return
         self.current = merged
+        self.on_change(merged)
         latest, primary = self.roles.latest, self.roles.primary(self.configured_primary)
         if latest != before.roles.latest or primary != self._identity.primary_datacenter:
             self._identity.primary_datacenter = primary

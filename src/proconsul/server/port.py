@@ -6,7 +6,7 @@ import logging
 from functools import partial
 
 from proconsul.domain.errors import NoLeaderError
-from proconsul.net.stream import PushStream
+from proconsul.net.stream import PushStream, Refusal
 from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import RaftNode
 from proconsul.reads.tags import ConditionalReads
@@ -99,9 +99,9 @@ class ServerPort:
                 "is another agent running here? Change bind_addr or ports.server"
             ) from error
 
-    def refuse(self, datacenters: frozenset[str]) -> None:
-        """Refuses the certificates of exactly these datacenters, also on open connections."""
-        self._own.post(self._listener.removed.refuse, datacenters)
+    def refuse(self, refusal: Refusal) -> None:
+        """Replaces the rule by which peers are refused, also on open connections."""
+        self._own.post(self._listener.admitted.refuse, refusal)
 
     async def aclose(self) -> None:
         """Closes the port and all its connections."""

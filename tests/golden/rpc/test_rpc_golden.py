@@ -44,6 +44,7 @@ ELSEWHERE = {
     "AgentCA.Progress",
     "AgentCA.Renew",
     "AgentCA.Rotate",
+    "AgentCA.Servers",
     "AgentCA.SignIntermediate",
     "AgentCA.Status",
     "AgentCA.Trust",

@@ -26,8 +26,8 @@ _PHASES = {
     "stable": "No rotation is in progress.",
 }
 _LEFT_BEHIND = (
-    "A skipped agent catches up when it returns, unless you run `proconsul machines revoke`. The"
-    " servers of a skipped datacenter need a new invitation."
+    "What was skipped catches up when it returns. To keep it out, use `proconsul machines revoke` or"
+    " `proconsul federation remove`."
 )
 
 
@@ -67,7 +67,7 @@ def show_status(parsed: Parsed) -> int:
     duration_flag("timeout", "How long to follow the rotation.", 600.0),
 )
 def rotate(parsed: Parsed) -> None:
-    """Replaces the agents' managed CA, and the key and certificate of every agent, in all
+    """Replaces the agents' managed CA, and the certificate of every agent, in all
     datacenters and without restarts. The servers do the work. If a rotation is in progress,
     the command follows that one. It needs operator = "write".
 
@@ -86,8 +86,7 @@ def rotate(parsed: Parsed) -> None:
                 raise CommandError("the root has just changed; see `proconsul tls ca status`")
             out("The rotation has started. It continues if this command is interrupted.")
         else:
-            if skip:
-                client.put(f"{PATH}/rotate", query={"skip": skip})
+            client.put(f"{PATH}/rotate", query={"skip": skip})
             out("Resuming the rotation that is in progress.")
     if parsed["detach"]:
         return

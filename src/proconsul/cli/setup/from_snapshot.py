@@ -27,6 +27,7 @@ from proconsul.config.goflags import Parsed
 from proconsul.config.merge import merge
 from proconsul.config.node_id import resolve_node_id
 from proconsul.config.sources import read_paths
+from proconsul.domain.enrolment.agent_ca import AgentCaState
 from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
@@ -132,7 +133,9 @@ class Rebuild:
             self._saved.primary(record), record.roles, known.cluster_id, known.acls_created_ns
         )
         rows = (identity.row,) if identity.row else ()
-        hello = Hello(plan.datacenter, plan.machine.name, federation, rows, digest="")
+        hello = Hello(
+            plan.datacenter, plan.machine.name, federation, rows, "", record.latest_endorsements()
+        )
         return Search(identity.tls(), hello, self._domain)
 
     def _ask_survivors(self, identity: ServerIdentity) -> list[Survivor]:
@@ -233,7 +236,8 @@ class Rebuild:
             GOSSIP_KEYS.key(): GOSSIP_KEYS.encode(keys),
             RECOVERY.key(): RECOVERY.encode(Recovery(tuple(awaited), agents, time.time_ns())),
         }
-        ca, fingerprint = saved.ca.with_trust(record.trust), federation_fingerprint(saved.store)
+        ca = AgentCaState(record.trust.pruned(), saved.ca.signers)
+        fingerprint = federation_fingerprint(saved.store)
         saved.apply(restore.merging_commands(record, ca, fingerprint, saved.store))
         saved.apply(restore.metadata_commands(rows, saved.store))
         if awaited:

@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import RestoreError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.enrolment.agent_ca.upgrade import imported_rows
 from proconsul.federation.states.recorded import recorded_state
 from proconsul.raft import recovery
 from proconsul.raft.core.types import SnapshotMeta
@@ -28,6 +29,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import TOKENS
 from proconsul.util.address import Address, parse_host_port
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, RaftPeer
 
 _STAGED = "raft.new"
@@ -50,7 +52,8 @@ class SavedState:
             )
         self.ca = ca
         stored = Membership.decode(self.store.metadata.with_prefix(KEY_PREFIXES))
-        self.record = stored.merged(Membership.of(ca.trust))
+        earlier = run_to_completion(imported_rows(stored, self.store, self.datacenter()))
+        self.record = stored.merged(Membership.of(*earlier))
 
     def agents(self) -> list[Node]:
         """Returns the nodes of the catalog that ran an agent."""

@@ -224,7 +224,7 @@ def _write_data(plan: Plan, obtained: Credentials) -> None:
     if obtained.is_new_machine:
         stale.append(agent_tokens.FILE)
     if not _knows_the_ca(plan):
-        stale += [tls_files.FIRST_CA_FILE, tls_files.TRUST_FILE]
+        stale += [tls_files.FIRST_CA_FILE]
     for name in stale:
         (plan.data / name).unlink(missing_ok=True)
     obtained.write_certificate(plan.data)

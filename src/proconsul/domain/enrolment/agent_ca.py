@@ -64,7 +64,7 @@ class Root(GoStruct, frozen=True):
     certificate: str = ""
 
 
-class KnownSigner(GoStruct, frozen=True):
+class KnownSigner(GoStruct, frozen=True, order=True):
     """The public facts about a datacenter's signer."""
 
     datacenter: str = ""
@@ -75,11 +75,12 @@ class KnownSigner(GoStruct, frozen=True):
 
 
 class Trust(GoStruct, frozen=True):
-    """The public state of the CA. The primary writes it, and all datacenters and agents copy it."""
+    """The public state of the CA. It is a row of the membership record (ADR 38)."""
 
     roots: tuple[Root, ...] = ()
     """The oldest comes first. There are several only in the phases TRUST and REISSUE."""
     signers: tuple[KnownSigner, ...] = ()
+    """In the record, they include those of retired roots."""
     phase: Phase = Phase.STABLE
     skipped: tuple[str, ...] = ()
     """The datacenters (`dc2`) and agents (`dc2/web1`) for which this rotation does not wait."""
@@ -99,30 +100,53 @@ class Trust(GoStruct, frozen=True):
         """Identifies what an agent has to confirm: the signing root and the trusted roots."""
         return " ".join(root.key_id for root in (self.signing_root, *self.roots))
 
-    def is_behind(self, other: Trust) -> bool:
-        """Returns True if it signs with a root or trusts a root that `other` has given up."""
-        return (
-            self.signing_root.generation < other.signing_root.generation
-            or self.roots[0].generation < other.roots[0].generation
-        )
+    @property
+    def progress(self) -> tuple[int, ...]:
+        """Grows with each phase. Of two concurrent rotations, the one that has retired more is ahead."""
+        if not self.roots:
+            return ()
+        roots = self.roots[0], self.signing_root, self.roots[-1]
+        return *(root.generation for root in roots), list(Phase).index(self.phase), -len(self.roots)
+
+    def __post_init__(self) -> None:
+        if self.phase is Phase.TRUST and len(self.roots) < 2:
+            raise ValueError("a rotation needs two roots")
 
     def merged(self, other: Trust) -> Trust:
-        """Returns the later step of rotation."""
-        return max(self, other, key=lambda trust: (trust.progress, json.encode(trust)))
+        """Returns the later step of rotation, with the signers of both."""
+        later = max(self, other, key=lambda trust: (trust.progress, json.encode(trust.roots)))
+        same = (
+            row for row in (self, other) if (row.roots, row.phase) == (later.roots, later.phase)
+        )
+        skipped = tuple(sorted({name for row in same for name in row.skipped}))
+        return replace(later, skipped=skipped).with_signers(*self.signers, *other.signers)
 
-    @property
-    def progress(self) -> tuple[int, int]:
-        """Grows with each phase of each rotation."""
-        return self.roots[-1].generation if self.roots else 0, list(Phase).index(self.phase)
+    def with_signers(self, *added: KnownSigner) -> Trust:
+        """Returns the state with further signers. A revoked one stays revoked."""
+        latest = {replace(row, revoked=False): row for row in sorted((*self.signers, *added))}
+        return replace(self, signers=tuple(latest.values()))
+
+    def pruned(self) -> Trust:
+        """Returns the state without the signers of retired roots."""
+        ids = {root.key_id for root in self.roots}
+        return replace(self, signers=tuple(row for row in self.signers if row.root_id in ids))
+
+    def with_root(self, datacenter: str, root: Signer) -> Trust:
+        """Returns the beginning of a rotation, or of the CA. A root that is not in use yet is dropped."""
+        kept = self.roots[:-1] if self.phase is Phase.TRUST else self.roots
+        return Trust(
+            (*kept, root.root),
+            self.signers,
+            Phase.TRUST if kept else Phase.STABLE,
+            () if self.phase is Phase.STABLE else self.skipped,
+        ).with_signers(root.public(datacenter))
 
     def advanced(self) -> Trust:
         """Returns the next phase of the rotation."""
         if self.phase is Phase.TRUST:
             return replace(self, phase=Phase.REISSUE)
         phase = Phase.RETIRE if self.phase is Phase.REISSUE else Phase.STABLE
-        root = self.roots[-1]
-        signers = tuple(signer for signer in self.signers if signer.root_id == root.key_id)
-        return Trust((root,), signers, phase, self.skipped)
+        return replace(self, roots=self.roots[-1:], phase=phase)
 
     def revoking(self, removed: frozenset[str]) -> Trust:
         """Returns the state in which the signers of these datacenters are revoked."""
@@ -143,52 +167,58 @@ class Signer(Struct, frozen=True):
     """What follows a certificate that it has signed: intermediates and cross-signed roots."""
     key: str
 
+    def public(self, datacenter: str) -> KnownSigner:
+        """Returns its entry in `Trust`."""
+        return KnownSigner(datacenter, self.key_id, self.root.key_id)
+
     @override
     def __repr__(self) -> str:
         return f"Signer({self.key_id})"
 
 
 class AgentCaState(Struct, frozen=True):
-    """The CA in one datacenter. It has at most one signer for each root."""
+    """The CA in one datacenter."""
 
     trust: Trust
+    """The step that its agents carry out. It follows the membership record."""
     signers: tuple[Signer, ...] = ()
+    """The first one for each root is in use."""
 
     def signer(self, root: Root) -> Signer | None:
         """Returns this datacenter's signer under `root`, if it has one."""
         return next((signer for signer in self.signers if signer.root == root), None)
 
     def merged(self, other: AgentCaState) -> AgentCaState:
-        """Returns the later trust, with all keys that it accepts. Ours count if both have one for a root."""
-        added = (signer for signer in other.signers if self.signer(signer.root) is None)
-        trust = other.trust if self.trust.progress < other.trust.progress else self.trust
-        return replace(self, signers=(*self.signers, *added)).with_trust(trust)
+        """Adds the keys of a snapshot. They come first, since that snapshot can verify what they sign."""
+        return replace(self, signers=tuple(dict.fromkeys((*other.signers, *self.signers))))
 
-    def with_trust(self, trust: Trust) -> AgentCaState:
-        """Returns the state with `trust`, and without the keys that it has retired or revoked."""
-        valid = {signer.key_id for signer in trust.signers if not signer.revoked}
-        return AgentCaState(trust, tuple(own for own in self.signers if own.key_id in valid))
+    def next_step(self, target: Trust) -> Trust:
+        """Returns the step towards `target` that agents can take one by one without losing each other.
 
-    def with_root(self, datacenter: str, root: Signer) -> AgentCaState:
-        """Returns the beginning of a rotation, or of the CA. A root that is not in use yet is dropped."""
-        trust = self.trust
-        kept = trust.roots[:-1] if trust.phase is Phase.TRUST else trust.roots
-        kept_ids = {old.key_id for old in kept}
-        known = [signer for signer in trust.signers if signer.root_id in kept_ids]
-        trust = Trust(
-            (*kept, root.root),
-            (*known, KnownSigner(datacenter, key_id=root.key_id, root_id=root.root.key_id)),
-            Phase.TRUST if kept else Phase.STABLE,
-            () if trust.phase is Phase.STABLE else trust.skipped,
-        )
-        return replace(self, signers=(*self.signers, root)).with_trust(trust)
+        That is `target` itself, unless the datacenter has missed a phase or lacks a signer.
+        """
+        present, goal = self.trust.signing_root, target.signing_root
+        if goal == present:
+            return target.pruned()
+        in_use = self.trust.roots[: self.trust.roots.index(present) + 1]
+        if self.signer(goal) is None:
+            newest = target.roots[-1]
+            can_prepare = self.signer(newest) and newest not in in_use
+            step = Trust((*in_use, newest), phase=Phase.TRUST) if can_prepare else self.trust
+        elif goal not in self.trust.roots:
+            step = Trust((*in_use, goal), phase=Phase.TRUST)
+        elif present not in target.roots:
+            step = Trust((*(root for root in in_use if root != goal), goal), phase=Phase.REISSUE)
+        else:
+            step = target
+        return step.with_signers(*target.signers).pruned()
 
 
 AGENT_CA = Record("agent-ca", AgentCaState)
 
 
 class AgentRecord(Struct, frozen=True):
-    """What a datacenter knows about one of its agents."""
+    """How far an agent has followed a rotation. Older builds also recognise the agent by this record."""
 
     name: AgentName
     key_ids: tuple[str, ...]
@@ -216,6 +246,8 @@ class SignedRequest(WriteRequest, frozen=True):
     root_id: str = ""
     """For an intermediate: the root under which it is wanted."""
     signature: str = ""
+    listing: str = ""
+    """The sender's encoded row of the membership record, which has a signature of its own."""
 
 
 class TrustResponse(GoStruct, frozen=True):

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import Any, Protocol, Self, TypeAlias, TypeVar
 
-from msgspec import Struct, field
+from msgspec import Struct, field, json
 from msgspec.structs import replace
 
-from proconsul.domain.enrolment.agent_ca import Trust
+from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.system_metadata import Record
@@ -136,14 +136,52 @@ class Revocation(Struct, frozen=True, order=True):
         return min(self, other)
 
 
-Row: TypeAlias = Roles | Trust | Datacenter | ListedMachine | ListedToken | Revocation
+ENDORSEMENTS_SHOWN = 6
+"""Each rotation, promotion or revoked server of the primary adds one."""
+UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")
+"""Ends admission by certificate alone. `at_s` is the end of the upgrade, or 0 if there never was one."""
+
+
+class Endorsement(Struct, frozen=True):
+    """The last `Trust` that one of the primary's signers has signed, so that anybody can pass it on."""
+
+    trust: Trust
+    signer: str = ""
+    """The public key that made `signature`."""
+    signature: str = ""
+
+    @property
+    def id(self) -> str:
+        return self.signer
+
+    @property
+    def rank(self) -> tuple[int, ...]:
+        """Grows with each change of the trust."""
+        signers = sum(1 + signer.revoked for signer in self.trust.signers)
+        return *self.trust.progress, signers + len(self.trust.skipped)
+
+    def merged(self, other: Endorsement) -> Endorsement:
+        """Returns the later one."""
+        return max(self, other, key=lambda row: (row.rank, json.encode(row)))
+
+
+Row: TypeAlias = Roles | Trust | Endorsement | Datacenter | ListedMachine | ListedToken | Revocation
 
 TRUST = Record("trust", Trust)
+ENDORSEMENTS = Record("endorsement", Endorsement)
 DATACENTERS = Record("datacenter", Datacenter)
 MACHINES = Record("machine", ListedMachine)
 TOKENS = Record("machine-token", ListedToken)
 REVOCATIONS = Record("revocation", Revocation)
-_RECORDS: tuple[Record[Any], ...] = (ROLES, TRUST, DATACENTERS, MACHINES, TOKENS, REVOCATIONS)
+_RECORDS: tuple[Record[Any], ...] = (
+    ROLES,
+    TRUST,
+    ENDORSEMENTS,
+    DATACENTERS,
+    MACHINES,
+    TOKENS,
+    REVOCATIONS,
+)
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
 
@@ -156,6 +194,7 @@ class Membership(Struct, frozen=True):
     datacenters: Mapping[str, Datacenter] = field(default_factory=dict)
     machines: Mapping[str, ListedMachine] = field(default_factory=dict)
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
+    endorsements: Mapping[str, Endorsement] = field(default_factory=dict)
     tokens: Mapping[str, ListedToken] = field(default_factory=dict)
 
     @classmethod
@@ -173,6 +212,7 @@ class Membership(Struct, frozen=True):
             _union({}, (row for row in rows if isinstance(row, Datacenter))),
             _union({}, (row for row in rows if isinstance(row, ListedMachine))),
             _union({}, (row for row in rows if isinstance(row, Revocation))),
+            _union({}, (row for row in rows if isinstance(row, Endorsement))),
             _union({}, (row for row in rows if isinstance(row, ListedToken))),
         )
 
@@ -191,7 +231,7 @@ class Membership(Struct, frozen=True):
     def encode(self) -> dict[str, str]:
         """Returns the rows of the system metadata. Those that end something come first."""
         rows = {ROLES.key(): ROLES.encode(self.roles)} if self.roles != Roles() else {}
-        rows |= _encode(REVOCATIONS, self.revocations)
+        rows |= _encode(REVOCATIONS, self.revocations) | _encode(ENDORSEMENTS, self.endorsements)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
@@ -205,8 +245,32 @@ class Membership(Struct, frozen=True):
             _union(self.datacenters, other.datacenters.values()),
             _union(self.machines, other.machines.values()),
             _union(self.revocations, other.revocations.values()),
+            _union(self.endorsements, other.endorsements.values()),
             _union(self.tokens, other.tokens.values()),
         )
+
+    @property
+    def is_strict(self) -> bool:
+        """True if only listed keys count. It is False until an upgrade has listed all machines."""
+        return UNLISTED_KEYS.id in self.revocations
+
+    def valid_signers(self) -> list[KnownSigner]:
+        """Returns the signers that are neither retired nor revoked, and whose datacenter belongs."""
+        signers = self.trust.revoking(self.roles.removed).pruned().signers
+        return [
+            row
+            for row in signers
+            if not (row.revoked or self.revocation(Revoked.SIGNER, row.key_id))
+        ]
+
+    def latest_endorsements(self) -> tuple[Endorsement, ...]:
+        """Returns those that a server shows to a peer that may not know it."""
+        rows = sorted(self.endorsements.values(), key=lambda row: (row.rank, row.id))
+        return tuple(rows[-ENDORSEMENTS_SHOWN:])
+
+    def machine(self, datacenter: str, node: str, key_id: str) -> ListedMachine | None:
+        """Returns the row of a key under a name, whether or not it still belongs."""
+        return self.machines.get(f"{datacenter}/{node.lower()}/{key_id}")
 
     def revocation(self, kind: Revoked, subject: str) -> Revocation | None:
         """Returns the revocation of something, if there is one."""
@@ -217,10 +281,15 @@ class Membership(Struct, frozen=True):
         row = self.datacenters.get(name)
         return row if row and self.roles.admits(name, row.incarnation) else None
 
-    def belongs(self, machine: ListedMachine) -> bool:
-        """Returns False if the machine or its key is revoked, or if its datacenter was removed since."""
+    def belongs(self, machine: ListedMachine, within: str = "") -> bool:
+        """Returns False if the machine or its key is revoked, or if its datacenter was removed since.
+
+        The machines of a removed datacenter still count `within` that datacenter.
+        """
+        name, roles = machine.datacenter, self.roles
         return (
-            self.roles.admits(machine.datacenter, machine.incarnation)
+            machine.incarnation == roles.incarnation(name)
+            and (name == within or roles.admits(name, machine.incarnation))
             and not self.revocation(Revoked.MACHINE, machine.enrolment_id)
             and not self.revocation(Revoked.KEY, machine.key_id)
         )

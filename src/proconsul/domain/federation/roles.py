@@ -64,6 +64,12 @@ class Roles(Struct, frozen=True):
         """
         return self.latest.primary if self.history and configured in self.primaries else configured
 
+    def issuers(self, primary: str) -> set[str]:
+        """Returns `primary`, and the datacenters that were the primary in their present incarnation."""
+        terms = [(row.primary, row.removals) for row in self.history]
+        terms += [(row.previous, 0) for row in self.history]
+        return {primary} | {name for name, count in terms if self.removals.get(name, 0) == count}
+
     def promoted(self, promotion: Promotion) -> Roles:
         """Returns the roles after a promotion."""
         promotion = replace(promotion, removals=self.removals.get(promotion.primary, 0))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from urllib.parse import quote
 
 URI_PREFIX = "proconsul://agent/"
+MEMBERSHIP_PROTOCOL = "proconsul/membership"
 LOCAL_PROTOCOLS = ("consul/raft", "consul/raft-forwarding", "consul/rpc-gossip")
 """ALPN names of the server port that never pass a mesh gateway. Gateways and servers refuse them (ADR 7)."""
 

@@ -1,7 +1,7 @@
 """Keeps the certificate and the trusted roots of an agent with `agent_ca.enabled` current (ADR 21).
 
 The agent checks in with its servers when it starts, when the CA changes, and when about half of its
-certificate's life is over. Each new certificate is for a new key. Everything is on disk and in use before
+certificate's life is over. It keeps its key. Everything is on disk and in use before
 the agent confirms it.
 """
 
@@ -27,6 +27,7 @@ from proconsul.domain.enrolment.agent_ca import (
     Trust,
     TrustResponse,
 )
+from proconsul.domain.federation.membership import MACHINES
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.tls_config import TlsContexts
 from proconsul.pki import agent_ca
@@ -80,6 +81,7 @@ class CertificateRenewer:
         self._rng = random.SystemRandom()
         self._share = self._rng.uniform(*RENEW_AT_SHARE)
         self._renewed_s = 0.0
+        self._listing = MACHINES.encode(tls_files.read_listing(data_dir))
         self._trust: Trust | None = None
         """The state of the CA that this process has carried out completely."""
         self._accepted_since = agent_ca.oldest_generation(self._bundle)
@@ -137,18 +139,19 @@ class CertificateRenewer:
 
     async def _check_in(self) -> int:
         """Returns the CA's index, or 0 if something has changed that the agent still has to confirm."""
-        key = agent_ca.new_key()
+        key = self._tls.key_pem
         request = SignedRequest(
             datacenter=self._datacenter,
             csr=agent_ca.signing_request(key),
             step=self._trust.step if self._trust else "",
             is_due=not self._seconds_until(self._share),
+            listing=self._listing,
         )
         response = await self._call(
             sign_request(request, self._tls.certificate_pem + self._tls.key_pem)
         )
         if response.certificate or response.trust != self._trust:
-            await self._apply(response, key)
+            await self._apply(response)
         if response.certificate or response.trust.step != request.step:
             return 0
         if request.is_due:
@@ -171,7 +174,7 @@ class CertificateRenewer:
         body = await self._without_certificate.call(to, method.name, encode(request), deadline)
         return decode(body, TrustResponse)
 
-    async def _apply(self, response: TrustResponse, key: str) -> None:
+    async def _apply(self, response: TrustResponse) -> None:
         trust, chain, now = response.trust, response.certificate, datetime.now(UTC)
         oldest = trust.roots[0].generation
         if oldest < agent_ca.oldest_generation(self._bundle):
@@ -179,19 +182,15 @@ class CertificateRenewer:
         check_valid(trust.roots[-1].certificate, now)
         if chain:
             check_valid(chain, now)
-            await self._install(key, Issued(chain, trust.bundle))
-        elif trust.bundle != self._bundle:
-            chain, key = self._tls.certificate_pem, self._tls.key_pem
-            await self._install(key, Issued(chain, trust.bundle))
-        if self._issue is not None:
-            await asyncio.to_thread(tls_files.write_trust, self._data_dir, trust)
+        if chain or trust.bundle != self._bundle:
+            await self._install(Issued(chain or self._tls.certificate_pem, trust.bundle))
         if oldest > self._accepted_since:
             await self._close_old_connections()
         self._trust, self._accepted_since = trust, oldest
 
-    async def _install(self, key: str, issued: Issued) -> None:
+    async def _install(self, issued: Issued) -> None:
         before = self._tls.certificate_pem
-        await asyncio.to_thread(tls_files.install, self._data_dir, key, issued)
+        await asyncio.to_thread(tls_files.install, self._data_dir, self._tls.key_pem, issued)
         self._reload()
         if self._tls.certificate_pem != before:
             self._renewed_s = time.time()
@@ -210,16 +209,13 @@ class CertificateRenewer:
         withdrawn.set()
 
     async def _rescue(self) -> None:
-        """Lets a server extend its own certificate, because Raft needs valid ones to elect a leader.
-
-        The key stays, since it is the one by which the leader recognises this server.
-        """
+        """Lets a server extend its own certificate, because Raft needs valid ones to elect a leader."""
         if self._issue is None or self._seconds_until(RESCUE_AT_SHARE):
             return
         chain, key = self._tls.certificate_pem, self._tls.key_pem
         with suppress(ProconsulError):  # another server may be able to sign
             issued = self._issue(claims_of(chain).name, agent_ca.signing_request(key))
-            await self._install(key, Issued(issued.certificate, self._bundle))
+            await self._install(Issued(issued.certificate, self._bundle))
             log.warning(
                 "this server has extended its own certificate, which was not renewed in time"
             )

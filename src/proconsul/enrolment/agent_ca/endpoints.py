@@ -27,6 +27,8 @@ def agent_ca(
     if not context.config.agent_ca.enabled or tls is None or data_dir is None:
         return _disabled(context)
     # These load the X.509 library.
+    from proconsul.enrolment.agent_ca import upgrade
+    from proconsul.enrolment.agent_ca.following import TrustFollower
     from proconsul.enrolment.agent_ca.renewal import AgentRegistry
     from proconsul.enrolment.agent_ca.rotation import Rotation
     from proconsul.enrolment.agent_ca.signers import Signers
@@ -36,21 +38,25 @@ def agent_ca(
         return replace(request, datacenter=context.datacenter, token="")
 
     agents = AgentRegistry(context, network.gossip.lan)
-    signers, rotation = Signers(context, tls, data_dir), Rotation(context, network.router)
+    follower = TrustFollower(context, tls, agents.report)
+    signers, rotation = Signers(context, data_dir), Rotation(context, follower)
     sign = signers.sign_intermediate
     return Subsystem(
         [
             Endpoint(m.AGENT_CA_RENEW, Cost.SIGNING, agents.renew, stay_here, needs_token=False),
             Endpoint(m.AGENT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, sign, needs_token=False),
             Endpoint(m.AGENT_CA_TRUST, Cost.POINT, signers.trust, needs_token=False),
+            Endpoint(m.AGENT_CA_SERVERS, Cost.POINT, agents.servers, needs_token=False),
             Endpoint(m.AGENT_CA_PROGRESS, Cost.ROWS, agents.progress, needs_token=False),
             Endpoint(m.AGENT_CA_ROTATE, Cost.WRITE, rotation.rotate),
             Endpoint(m.AGENT_CA_STATUS, Cost.EVERYBODY, rotation.status),
         ],
         signers.prepare,
-        leader_routines={"agent-ca-records": agents.forget_old},
+        leader_routines={
+            "agent-ca-trust": follower.run,
+            "agent-ca-upgrade": partial(upgrade.finish, context),
+        },
         primary_routines={"agent-ca-rotation": rotation.run},
-        secondary_routines={"agent-ca-replication": signers.follow_primary},
         loops={
             "agent-ca-watch": signers.watch,
             "agent-ca-snapshot": partial(signers.keep_in_snapshot, raft),

@@ -1,11 +1,28 @@
-"""Adds machines to the membership record, and revokes them (ADR 38, rules 4 and 5)."""
+"""Adds machines to the membership record, recognises them, and revokes them (ADR 38, rules 4 and 5)."""
 
 from __future__ import annotations
 
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
-from proconsul.enrolment.agent_ca.signing import ca_state, signer_for
-from proconsul.pki.agent_listings import sign_listing
+import logging
+
+from proconsul.cluster.client_view import client_view
+from proconsul.cluster.peer_admission import PeerAdmission
+from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import (
+    MACHINES,
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+)
+from proconsul.enrolment.agent_ca import upgrade
+from proconsul.enrolment.agent_ca.signing import NoSignerError, ca_state, valid_signer
+from proconsul.pki.agent_listings import sign_listing, vouched
+from proconsul.pki.agent_proofs import AgentCertificate, verify_request
+from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.agent_ca")
 
 
 def new_listing(
@@ -20,6 +37,10 @@ def new_listing(
 ) -> ListedMachine:
     """Returns a signed row, which the primary's leader then commits. Raises `DomainError`."""
     state = ca_state(context)
+    if (
+        signer := valid_signer(context.membership.refresh(), state, state.trust.signing_root)
+    ) is None:
+        raise NoSignerError(context.datacenter)
     row = ListedMachine(
         datacenter,
         node.lower(),
@@ -30,12 +51,57 @@ def new_listing(
         invitation,
         context.unix_ns() // 10**9,
     )
-    return sign_listing(signer_for(context, state, state.trust.signing_root.key_id), row)
+    return sign_listing(signer, row)
 
 
 def first_copy(record: Membership, machine: ListedMachine) -> dict[str, str]:
     """Returns the encoded rows that a new machine starts with. Only a server gets the whole record."""
-    return (record if machine.is_server else Membership.of(machine)).encode()
+    view = record if machine.is_server else client_view(record, machine.datacenter)
+    return view.merged(Membership.of(machine)).encode()
+
+
+async def authenticate(context: ServerContext, request: SignedRequest) -> ListedMachine:
+    """Returns the listed machine whose key has signed a request, on the leader. Raises `ProconsulError`."""
+    held, signer = await compute(
+        verify_request, request, context.membership.refresh().trust.pruned()
+    )
+    return await recognise(context, held, signer, request.listing)
+
+
+async def recognise(
+    context: ServerContext, held: AgentCertificate, signer: KnownSigner | None, listing: str
+) -> ListedMachine:
+    """Returns the row of a key whose possession is proved. Raises `DomainError` unless it belongs.
+
+    If the record lacks the row, the leader commits the one in `listing`, provided a primary has signed it.
+    """
+    membership, identity, name = context.membership, context.config.identity, held.name
+    record, key = membership.refresh(), (name.datacenter, name.node, held.key_id)
+    if record.machine(*key) is None:
+        rows = Membership.of(MACHINES.decode(listing)) if listing else Membership()
+        row = vouched(record, rows, record.roles.issuers(identity.primary_datacenter)).machine(*key)
+        if (
+            not listing
+            and name.datacenter == context.datacenter
+            and upgrade.is_earlier(context, held, signer)
+        ):
+            row = await upgrade.earlier_listing(context, held)
+        if row is not None:
+            await membership.commit(row)
+            log.info(
+                "listed a machine that the record lacked: node=%s datacenter=%s",
+                row.node,
+                row.datacenter,
+            )
+    problem = PeerAdmission(membership.current, identity).key_problem(
+        *key, is_server=name.is_server
+    )
+    if problem or (row := membership.current.machine(*key)) is None:
+        raise DomainError(
+            f"the key of {name.node[:255]!r} {problem or 'is not listed'}; enrol the machine again with"
+            f" `proconsul federation invite {name.datacenter[:63]}` and `proconsul setup -join`"
+        )
+    return row
 
 
 def revocations_of(
@@ -46,8 +112,9 @@ def revocations_of(
     They include the signers that a server held, so earlier snapshots can no longer list a machine. A dead
     machine that is only replaced needs just the row of the kind MACHINE.
     """
-    subjects = [(Revoked.MACHINE, machine.enrolment_id), (Revoked.KEY, machine.key_id)]
-    if machine.is_server:
-        held = (row for row in record.trust.signers if row.datacenter == machine.datacenter)
+    # The key comes first: if the leader fails after that row, the next one revokes the signers.
+    subjects = [(Revoked.KEY, machine.key_id), (Revoked.MACHINE, machine.enrolment_id)]
+    if machine.is_server and not record.revocation(Revoked.SIGNER, machine.key_id):
+        held = (row for row in record.valid_signers() if row.datacenter == machine.datacenter)
         subjects += ((Revoked.SIGNER, row.key_id) for row in held)
     return [Revocation(kind, subject, at_s, reason) for kind, subject in subjects]

@@ -1,18 +1,14 @@
 """Renews the certificates of this datacenter's agents, and records how far they have followed a rotation.
 
-An agent is recognised by its key, which is pinned in its record. This also works after its certificate has
-expired or its root was retired. Another key needs a newer certificate from a trusted signer, as an
-invitation yields it.
+An agent is recognised by its listed key. This also works after its certificate has expired, or its root was
+retired.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from functools import partial
-
 from msgspec.structs import replace
 
+from proconsul.cluster.client_view import client_view
 from proconsul.domain.enrolment.agent_ca import (
     AGENT_CA,
     AGENTS,
@@ -23,115 +19,87 @@ from proconsul.domain.enrolment.agent_ca import (
     TrustResponse,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment.agent_ca import listing, upgrade
 from proconsul.enrolment.agent_ca.signing import ca_state, issue, state_index
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
-from proconsul.pki.agent_ca import BACKDATE
-from proconsul.pki.agent_proofs import AgentCertificate, claims_of, verify_request
-from proconsul.rpc.table import Call
+from proconsul.pki.agent_proofs import claims_of, verify_request
+from proconsul.rpc.table import Call, Empty
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 
-log = logging.getLogger("proconsul.agent_ca")
-
-UNUSED_KEYS_MAX = 8
-"""Keys that were signed for an agent and that it has not used yet, since responses can be lost."""
-FORGET_AFTER_S = 400 * 24 * 3600
-"""An agent that has not renewed for this long needs an invitation. It exceeds the longest `cert_ttl`."""
-FORGET_INTERVAL_S = 24 * 3600.0
-
 
 class AgentRegistry:
-    """The endpoints that concern single agents. They run on the leader."""
+    """The endpoints that concern single agents."""
 
     def __init__(self, context: ServerContext, lan: GossipPool) -> None:
         self._context, self._lan = context, lan
+        self._view: tuple[Membership | None, dict[str, str]] = None, {}
 
     async def renew(self, request: SignedRequest, _call: Call) -> TrustResponse:
-        """Records the agent's step, and signs its new key if it asks or if a rotation requires it."""
+        """Records the agent's step, and signs its key if it asks or if a rotation requires it."""
         context = self._context
         state, index = ca_state(context), state_index(context)
         trust = state.trust
         held, signer = await compute(verify_request, request, trust)
         if held.name.datacenter != context.datacenter:
             raise DomainError(f"{context.datacenter} renews no certificates of other datacenters")
-        node = held.name.node.lower()
-        recognise = partial(self._recognise, held, is_vouched=signer is not None)
-        recognise(context.store.metadata.get(AGENTS, node).value)
+        row = await listing.recognise(context, held, signer, request.listing)
+        # A client could put a server's address into a certificate that nobody vouches for.
+        name = held.name if signer or row.is_server else replace(held.name, addresses=())
         is_current = signer is not None and signer.root_id == trust.signing_root.key_id
         has_confirmed = request.step == trust.step and (is_current or trust.phase is Phase.TRUST)
-        chain = ""
-        if (request.is_due or not is_current) and state.signer(trust.signing_root):
-            chain = issue(context, held.name, request.csr, state).certificate
-
-        def change(old: AgentRecord | None) -> AgentRecord:
-            record = replace(recognise(old), step=trust.step if has_confirmed else "")
-            if not chain:
-                return record
-            unused = (*record.key_ids[1:], claims_of(chain).key_id)[-UNUSED_KEYS_MAX:]
-            return replace(record, key_ids=(held.key_id, *unused), since_s=self._since_now(record))
-
-        await context.update_record(AGENTS, change, node)
+        chain, latest = "", held
+        if signer is None or (
+            (request.is_due or not is_current) and state.signer(trust.signing_root)
+        ):
+            chain = issue(context, name, request.csr, state).certificate
+            latest = claims_of(chain)
+            await upgrade.list_next_key(context, row, latest.key_id)
+        keys = tuple(dict.fromkeys((held.key_id, latest.key_id)))
+        record = AgentRecord(name, keys, latest.issued_s, trust.step if has_confirmed else "")
+        await context.update_record(AGENTS, lambda _: record, row.node)
         return TrustResponse(index=index, trust=trust, certificate=chain)
 
-    def _recognise(
-        self, held: AgentCertificate, record: AgentRecord | None, *, is_vouched: bool
-    ) -> AgentRecord:
-        """Returns the record with the agent's key first. Raises `DomainError` if it is not that agent."""
-        if record is not None and record.name == held.name and held.key_id in record.key_ids:
-            is_same = record.key_ids[0] == held.key_id
-            return record if is_same else replace(record, key_ids=(held.key_id,))
-        if not is_vouched:
-            reason = "has no trusted signer"
-        elif held.issued_s < self._now_s() - FORGET_AFTER_S:
-            reason = "is too old"
-        elif record is not None and held.issued_s <= record.since_s:
-            reason = "was replaced by a newer one" if record.key_ids else "is revoked"
-        else:
-            return AgentRecord(held.name, (held.key_id,), held.issued_s)
-        raise DomainError(
-            f"the certificate of {held.name.node[:255]!r} {reason}; enrol the machine again with"
-            f" `proconsul federation invite {self._context.datacenter}` and `proconsul setup -join`"
-        )
-
-    def _now_s(self) -> int:
-        return self._context.unix_ns() // 10**9
-
-    def _since_now(self, record: AgentRecord) -> int:
-        """Returns a time that excludes all earlier certificates, also from a signer whose clock is ahead."""
-        now = self._now_s()
-        return max(now, min(record.since_s, now + int(BACKDATE.total_seconds())))
+    async def servers(self, _request: Empty, _call: Call) -> dict[str, str]:
+        """Returns the encoded rows by which clients recognise servers. Any server responds."""
+        record = self._context.membership.refresh()
+        if self._view[0] is not record:
+            self._view = record, client_view(record, self._context.datacenter).encode()
+        return self._view[1]
 
     async def progress(self, _request: DCSpecificRequest, _call: Call) -> Progress:
-        """Lists the members that have confirmed the step and those that have not."""
-        await self._context.consistent_read()
-        metadata = self._context.store.metadata
-        if (state := metadata.get(AGENT_CA).value) is None:
+        """`AgentCA.Progress`."""
+        return await self.report()
+
+    async def report(self) -> Progress:
+        """Lists the machines that have confirmed the step and those that have not.
+
+        Gossip can excuse only a machine outside Raft, which catches up by its key if it is still there.
+        """
+        context = self._context
+        await context.consistent_read()
+        if (state := context.store.metadata.get(AGENT_CA).value) is None:
             return Progress()
-        trust, done, waiting, gone = state.trust, [], [], []
-        for member in self._lan.members():
-            node = member.name.lower()
-            record = metadata.get(AGENTS, node).value
-            if member.status is MemberStatus.LEFT or (record is not None and not record.key_ids):
+        record, trust, done, waiting, gone = context.membership.refresh(), state.trust, [], [], []
+        statuses = {member.name.lower(): member.status for member in self._lan.members()}
+        peers = {server.name.lower() for server in context.raft_servers().replicas}
+        members = {row.node for row in record.members(context.datacenter)}
+        known = {
+            row.node for row in record.machines.values() if row.datacenter == context.datacenter
+        }
+        for node in sorted(known):
+            status = statuses.get(node, MemberStatus.LEFT)
+            confirmed = context.store.metadata.get(AGENTS, node).value
+            if node not in members or (status is MemberStatus.LEFT and node not in peers):
                 gone.append(node)
-            elif record is not None and record.step == trust.step:
+            elif confirmed is not None and confirmed.step == trust.step:
                 done.append(node)
             else:
-                waiting.append((node, str(member.status)))
+                waiting.append((node, str(status)))
             await checkpoint()
         has_signer = state.signer(trust.roots[-1]) is not None
-        return Progress(trust, has_signer, tuple(done), tuple(sorted(waiting)), tuple(gone))
-
-    async def forget_old(self) -> None:
-        """A leader routine that deletes the records of agents that are long gone."""
-
-        def unless_old(record: AgentRecord | None) -> AgentRecord | None:
-            return record if record and record.since_s >= self._now_s() - FORGET_AFTER_S else None
-
-        while True:
-            await asyncio.sleep(FORGET_INTERVAL_S)
-            for record in self._context.store.metadata.all(AGENTS).value:
-                if unless_old(record) is None:
-                    await self._context.update_record(AGENTS, unless_old, record.name.node.lower())
+        return Progress(trust, has_signer, tuple(done), tuple(waiting), tuple(gone))

@@ -1,7 +1,7 @@
 """Rotates the root of the agents' CA. The primary's leader drives it through the phases of `Phase`.
 
-The phase is part of `Trust`, which every datacenter copies. So a new leader resumes a rotation, and so does a
-new primary.
+The phase is part of `Trust`, which is in the membership record. So a new leader resumes a rotation, and so
+does a new primary. Only an operator starts one.
 """
 
 from __future__ import annotations
@@ -11,10 +11,7 @@ import logging
 
 from msgspec.structs import replace
 
-from proconsul.cluster.router import Router
 from proconsul.domain.enrolment.agent_ca import (
-    AGENT_CA,
-    AgentCaState,
     Awaited,
     Phase,
     Progress,
@@ -24,11 +21,11 @@ from proconsul.domain.enrolment.agent_ca import (
 )
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment.agent_ca.signing import ca_state, update_state
+from proconsul.enrolment.agent_ca.following import TrustFollower
+from proconsul.enrolment.agent_ca.signing import ca_state, commit_trust, update_state
 from proconsul.pki import agent_ca
-from proconsul.pki.certificates import load_certificate, utc
+from proconsul.pki.certificates import utc
 from proconsul.rpc import methods
-from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
@@ -38,40 +35,55 @@ log = logging.getLogger("proconsul.agent_ca")
 
 POLL_S = 1.0
 PROGRESS_S = 5.0
+_NO_SIGNER = "has no signer; restore a snapshot that has one, or run `proconsul tls ca rotate`"
 
 
 class Rotation:
     """The endpoints and the routine of the primary's leader."""
 
-    def __init__(self, context: ServerContext, router: Router) -> None:
-        self._context, self._router = context, router
+    def __init__(self, context: ServerContext, follower: TrustFollower) -> None:
+        self._context, self._follower = context, follower
+
+    def _trust(self) -> Trust:
+        state = ca_state(self._context)
+        trust = self._context.membership.refresh().trust
+        return trust if trust.roots else state.trust
 
     async def status(self, _request: DCSpecificRequest, call: Call) -> RotationStatus:
         """Asks all datacenters how far they are."""
         call.authorizer.require("operator:read")
-        trust = ca_state(self._context).trust
+        trust = self._trust()
         return _evaluate(trust, await self._progress(trust))
 
     async def rotate(self, request: RotateRequest, call: Call) -> bool:
-        """Starts a rotation, or adds to the names that the running one skips."""
+        """Starts a rotation, or adds to the names that the running one skips.
+
+        A rotation starts again if no datacenter that responds has a key under its new root.
+        """
         call.authorizer.require("operator:write")
         skip = {name.lower() for name in request.skip}
         if skip:
             await self._check_names(skip)
+        async with self._follower.lock:
+            trust = self._trust()
+            if trust.phase is Phase.STABLE and request.replaces != trust.signing_root.key_id:
+                return False
+            if trust.phase is Phase.STABLE or await self._has_lost_root(trust):
+                trust = await self._begin(trust)
+            await commit_trust(self._context, replace(trust, skipped=(*trust.skipped, *skip)))
+        if ca_state(self._context).trust.signing_root == trust.signing_root:
+            await self._follower.take_step()
+        return True
 
-        def change(state: AgentCaState) -> AgentCaState:
-            if state.trust.phase is Phase.STABLE:
-                if request.replaces != state.trust.signing_root.key_id:
-                    return state
-                state = self._begin(state)
-            skipped = tuple(sorted({*state.trust.skipped, *skip}))
-            return state.with_trust(replace(state.trust, skipped=skipped))
-
-        state = await update_state(self._context, change)
-        return state.trust.phase is not Phase.STABLE
+    async def _has_lost_root(self, trust: Trust) -> bool:
+        if ca_state(self._context).signer(trust.roots[-1]):
+            return False
+        return not any(
+            _can_sign(trust, report) for report in (await self._progress(trust)).values()
+        )
 
     async def _check_names(self, skip: set[str]) -> None:
-        trust = ca_state(self._context).trust
+        trust = self._trust()
         reports = await self._progress(trust)
         known = {*reports, *trust.skipped} - {self._context.datacenter}
         for datacenter, report in reports.items():
@@ -84,52 +96,35 @@ class Rotation:
                 " as `proconsul tls ca status` lists them"
             )
 
-    def _begin(self, state: AgentCaState) -> AgentCaState:
-        trust, now = state.trust, utc(self._context.unix_ns())
-        previous = state.signer(trust.signing_root)
-        root = agent_ca.create_root(trust.roots[-1].generation + 1, now, previous)
+    async def _begin(self, trust: Trust) -> Trust:
+        """Stores the key of a new root, and returns the state that announces it."""
+        context, state = self._context, ca_state(self._context)
+        previous = state.signer(trust.signing_root) or state.signer(state.trust.signing_root)
+        root = agent_ca.create_root(
+            trust.roots[-1].generation + 1, utc(context.unix_ns()), previous
+        )
+        await update_state(context, lambda old: replace(old, signers=(*old.signers, root)))
         log.info("rotating the agents' CA: root=%s", root.key_id[:16])
-        return state.with_root(self._context.datacenter, root)
-
-    def _repair(self, state: AgentCaState) -> AgentCaState:
-        """Revokes the signers of removed datacenters, and replaces a root that cannot be used.
-
-        The key is missing after an old snapshot was restored, or after a promotion early in a rotation.
-        A root is not valid yet if it was made while the leader's clock was wrong.
-        """
-        context = self._context
-        state = state.with_trust(state.trust.revoking(context.membership.refresh().roles.removed))
-        root = state.trust.roots[-1]
-        begins = load_certificate(root.certificate).not_valid_before_utc
-        is_early = state.trust.phase is Phase.TRUST and begins > utc(context.unix_ns())
-        return self._begin(state) if is_early or state.signer(root) is None else state
+        return trust.with_root(context.datacenter, root)
 
     async def run(self) -> None:
         """A leader routine of the primary. It ends each phase once nobody is awaited."""
-        context = self._context
+        membership = self._context.membership
         while True:
-            found = context.store.metadata.get(AGENT_CA)
-            if (state := found.value) is None:
-                log.error(
-                    "%s is the primary, but has no CA for agents, so no certificate is renewed;"
-                    " restore a snapshot, or promote another datacenter", context.datacenter,
-                )  # fmt: skip
-            elif await update_state(context, self._repair) != state:
-                continue
-            elif state.trust.phase is not Phase.STABLE:
-                await self._advance(state.trust)
+            record = membership.refresh()
+            if record.trust.phase is Phase.STABLE:
+                await membership.next_change(record)
+            else:
+                await self._advance(record.trust)
                 await asyncio.sleep(POLL_S)
-                continue
-            await next_change([found.watch])
 
     async def _advance(self, trust: Trust) -> None:
         if _evaluate(trust, await self._progress(trust)).waiting:
             return
-        state = await update_state(
-            self._context,
-            lambda now: now.with_trust(trust.advanced()) if now.trust == trust else now,
-        )
-        log.info("rotation of the agents' CA: phase=%s", state.trust.phase)
+        async with self._follower.lock:
+            if self._trust() == trust:
+                await commit_trust(self._context, trust.advanced())
+                log.info("rotation of the agents' CA: phase=%s", trust.advanced().phase)
 
     async def _progress(self, trust: Trust) -> dict[str, Progress | str]:
         """Returns the report of each datacenter, or the reason why it gave none."""
@@ -143,11 +138,23 @@ class Rotation:
                 return str(error) or "timeout"
 
         # Gossip forgets a dead datacenter after a while, but only the operator may leave it behind.
-        signing = {signer.datacenter for signer in trust.signers if not signer.revoked}
-        names = sorted(
-            {*signing, *self._router.datacenters()} - self._context.membership.roles.removed
-        )
+        record = self._context.membership.current
+        known = {
+            self._context.datacenter,
+            *(row.datacenter for row in trust.signers if not row.revoked),
+        }
+        known |= {row.datacenter for row in record.members() if row.is_server}
+        names = sorted(known - record.roles.removed)
         return dict(zip(names, await run_concurrently("progress", map(ask, names)), strict=True))
+
+
+def _can_sign(trust: Trust, report: Progress | str) -> bool:
+    """Returns True if the datacenter has a signer under the newest root."""
+    return (
+        isinstance(report, Progress)
+        and report.has_signer
+        and report.trust.roots[-1:] == trust.roots[-1:]
+    )
 
 
 def _evaluate(trust: Trust, reports: dict[str, Progress | str]) -> RotationStatus:
@@ -157,13 +164,17 @@ def _evaluate(trust: Trust, reports: dict[str, Progress | str]) -> RotationStatu
     for datacenter, report in reports.items():
         if isinstance(report, str):
             missing.append(Awaited(datacenter, f"does not answer: {report}"))
-        elif report.has_signer and report.trust.step == trust.step:
+        elif _can_sign(trust, report) and (
+            report.trust.step == trust.step or report.trust.phase is trust.phase is Phase.TRUST
+        ):
             confirmed += len(report.done)
             missing += (
                 Awaited(f"{datacenter}/{node}", f"has not confirmed; it is {status} in gossip")
                 for node, status in report.waiting
             )
-        elif not (trust.roots[-1] in report.trust.roots and trust.is_behind(report.trust)):
+        elif not any(_can_sign(trust, other) for other in reports.values()):
+            missing.append(Awaited(datacenter, _NO_SIGNER))
+        elif report.trust.progress <= trust.progress:
             missing.append(Awaited(datacenter, "has not copied this phase; see its leader's log"))
     return RotationStatus(
         trust.phase,

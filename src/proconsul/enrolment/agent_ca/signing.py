@@ -9,11 +9,15 @@ from proconsul.domain.enrolment.agent_ca import (
     AgentCaState,
     AgentName,
     Issued,
+    Root,
     Signer,
+    Trust,
     UnmanagedError,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import Endorsement, Membership
 from proconsul.pki import agent_ca
+from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.certificates import utc
 from proconsul.server.context import ServerContext
 
@@ -44,14 +48,35 @@ async def update_state(
     return state
 
 
-def signer_for(context: ServerContext, state: AgentCaState, root_id: str) -> Signer:
-    """Returns this datacenter's signer under a root. Raises `DomainError` if it has none."""
-    for signer in state.signers:
-        if signer.root.key_id == root_id:
-            return signer
-    raise DomainError(
-        f"{context.datacenter} cannot sign for agents at present; see `proconsul tls ca status`"
-    )
+class NoSignerError(DomainError):
+    """A datacenter lacks the key that a request needs."""
+
+    def __init__(self, datacenter: str) -> None:
+        super().__init__(
+            f"{datacenter} cannot sign for agents at present; see `proconsul tls ca status`"
+        )
+
+
+def valid_signer(record: Membership, state: AgentCaState, root: Root) -> Signer | None:
+    """Returns this datacenter's signer under `root` that no revoked server has held, if there is one."""
+    valid = {row.key_id for row in record.valid_signers()}
+    return next((own for own in state.signers if own.root == root and own.key_id in valid), None)
+
+
+async def commit_trust(context: ServerContext, change: Trust) -> None:
+    """Merges `change` into the membership record, on the leader. The primary also signs the result.
+
+    It signs with revoked keys too, since a copy that lacks the revocation knows no others.
+    """
+    record = context.membership.refresh()
+    trust, rows = record.trust.merged(change), []
+    for signer in ca_state(context).signers if context.config.identity.is_primary else ():
+        if signer.root in trust.roots:
+            row = sign_listing(signer, Endorsement(trust.pruned()))
+            if row.id not in record.endorsements or record.endorsements[row.id].rank < row.rank:
+                rows.append(row)
+    if rows or trust != record.trust:
+        await context.membership.commit(trust, *rows)
 
 
 def issue(
@@ -63,7 +88,8 @@ def issue(
     `SigningRequestError`.
     """
     config, state = context.config, state or ca_state(context)
-    signer = signer_for(context, state, state.trust.signing_root.key_id)
+    if (signer := state.signer(state.trust.signing_root)) is None:
+        raise NoSignerError(context.datacenter)
     domain, now, ttl_s = config.identity.domain, utc(context.unix_ns()), config.agent_ca.cert_ttl_s
     chain = agent_ca.sign_agent(signer, name, domain, request, now, ttl_s)
     return Issued(chain, state.trust.bundle)

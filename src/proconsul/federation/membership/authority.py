@@ -2,22 +2,83 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
+from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
-from proconsul.rpc.server.removed_peers import datacenters_of
 from proconsul.server.context import ServerContext
 
 
 def authenticate(context: ServerContext, peer: PeerInfo, hello: Hello) -> None:
-    """Raises `DomainError` unless the certificate is a server's of the datacenter that `hello` names."""
+    """Raises `DomainError` unless the certificate is a server's of the datacenter that `hello` names.
+
+    With the managed CA, its key must be listed. The rows in `hello` are learned if they prove that.
+    """
     domain, name = context.config.identity.domain.rstrip("."), hello.datacenter
     if server_name(name, domain) not in peer.dns_names or name not in datacenters_of(peer, domain):
         raise DomainError(f"the certificate is not that of a server of {name[:64]!r}")
+    if not context.config.agent_ca.enabled:
+        return
+    membership, identity = context.membership, context.config.identity
+    if membership.refresh().machine(name, hello.node, peer.key_id) is None:
+        membership.learn(_introduced(context, hello))
+    if reason := PeerAdmission(membership.current, identity).refusal(peer):
+        raise DomainError(f"it comes from {reason}")
 
 
-def credible(context: ServerContext, _sender: Hello, rows: Membership) -> Membership:
-    """Returns the rows that an authenticated server may report."""
-    return rows if context.config.agent_ca.enabled else Membership(datacenters=rows.datacenters)
+def _introduced(context: ServerContext, hello: Hello) -> Membership:
+    """Returns what an unknown server has proved.
+
+    Its row may be from a primary whose promotion has not arrived here. It then counts only together with
+    that promotion, so that no secondary's signer lists a machine unnoticed.
+    """
+    from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
+
+    record, primary = context.membership.current, context.config.identity.primary_datacenter
+    rows, claimed = Membership.of(*hello.machines, *hello.endorsements), hello.federation.roles
+    found = vouched(record, rows, record.roles.issuers(primary))
+    if (
+        found.machines
+        or claimed.latest <= record.roles.latest
+        or record.roles.is_void(claimed.latest)
+    ):
+        return found
+    roles = record.roles.merged(Roles(claimed.history, (primary, claimed.latest.primary)))
+    promoted = vouched(record, rows, roles.issuers(primary))
+    return promoted.merged(Membership(roles)) if promoted.machines else found
+
+
+def credible(context: ServerContext, sender: Hello, rows: Membership) -> Membership:
+    """Returns the rows that an authenticated server may report.
+
+    The servers of the primary and of this datacenter are believed. Any other speaks for its own machines
+    and signers, and needs a primary's signature for the rest. Revocations and the hashes of new tokens
+    grant nothing, and always count.
+    """
+    if not context.config.agent_ca.enabled:
+        return Membership(datacenters=rows.datacenters)
+    from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
+
+    record, name = context.membership.current, sender.datacenter
+    primary = context.config.identity.primary_datacenter
+    if name in (primary, context.datacenter):
+        return rows
+    incarnation = record.roles.incarnation(name)
+    own = replace(
+        rows,
+        trust=Trust(signers=tuple(row for row in rows.trust.signers if row.datacenter == name)),
+        endorsements={},
+        tokens={row.id: row for row in rows.tokens.values() if row.id not in record.tokens},
+        machines={
+            row.id: row
+            for row in rows.machines.values()
+            if row.datacenter == name and row.incarnation <= incarnation
+        },
+    )
+    return own.merged(vouched(record.merged(own), rows, record.roles.issuers(primary)))

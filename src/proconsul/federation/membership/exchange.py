@@ -151,7 +151,13 @@ class MembershipExchange:
             self._summary = Summary(record)
         summary, session = self._summary, Session(stream, is_caller=is_caller)
         name = identity.datacenter, identity.node_name.lower()
-        own = Hello(*name, self._roles.describe(), tuple(record.members(*name)), summary.digest)
+        own = Hello(
+            *name,
+            self._roles.describe(),
+            tuple(record.members(*name)),
+            summary.digest,
+            record.latest_endorsements(),
+        )
         async with asyncio.timeout(GREETING_S):
             hello = await session.greet(own, partial(self._authenticate, stream.peer))
         if hello.digest != own.digest:

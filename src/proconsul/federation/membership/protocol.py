@@ -14,7 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from proconsul.domain.base import prepared
-from proconsul.domain.federation.membership import ListedMachine, Membership
+from proconsul.domain.federation.membership import Endorsement, ListedMachine, Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
@@ -36,6 +36,8 @@ class Hello(msgspec.Struct, frozen=True):
     machines: tuple[ListedMachine, ...]
     """The sender's own rows, in case the receiver's copy lacks them."""
     digest: str
+    endorsements: tuple[Endorsement, ...] = ()
+    """The latest ones, in case the receiver's copy lacks the signer of `machines`."""
 
 
 class Summary:

@@ -53,6 +53,8 @@ def merging_commands(
     )
     if is_ours:
         record = record.merged(their_record)
+        if ca is None and record.trust.roots:
+            ca = AgentCaState(record.trust.pruned())
         ca = ca.merged(their_ca) if ca and their_ca else ca or their_ca
     else:
         log.warning(

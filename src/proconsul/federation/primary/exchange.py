@@ -11,6 +11,7 @@ import hashlib
 import logging
 from contextlib import suppress
 
+from proconsul.cluster.client_view import SERVERS_TAG, client_view, digest_of
 from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
@@ -111,11 +112,16 @@ class RoleExchange:
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
     async def advertise(self) -> None:
-        """Keeps this server's tag current, until it is cancelled."""
+        """Keeps this server's tags current, until it is cancelled."""
         advertised, gossip = Roles(), self._network.gossip
         while True:
+            record = self._membership.current
+            if self._context.config.agent_ca.enabled:
+                digest = digest_of(client_view(record, self._identity.datacenter).encode())
+                if (tags := gossip.lan.local().tags).get(SERVERS_TAG) != digest:
+                    await gossip.lan.set_tags({**tags, SERVERS_TAG: digest})
             if advertised == self._membership.roles:
-                await self._membership.changed.wait(RECHECK_S)
+                await self._membership.next_change(record)
                 continue
             advertised = self._membership.roles
             for pool in filter(None, (gossip.lan, gossip.wan)):

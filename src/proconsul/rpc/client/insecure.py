@@ -7,6 +7,7 @@ Type byte 7 begins such a connection. TLS follows, and inside it net/rpc for a s
 from __future__ import annotations
 
 import asyncio
+import ssl
 
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.server_names import server_name
@@ -50,11 +51,20 @@ class InsecureCaller:
 
         Raises `HopError`, `RemoteError`, `TransportError` or `TimeoutError`.
         """
+        context = self._tls.client(verify=self._tls.config.has_ca)
+        return (await self.call_with(context, to, method, body, deadline))[0]
+
+    async def call_with(
+        self, context: ssl.SSLContext, to: Destination, method: str, body: bytes, deadline: float
+    ) -> tuple[bytes, PeerInfo]:
+        """Returns the body of the response, and its sender as `context` has verified it."""
         stream = await connect_to_server(to, self._source, deadline)
         try:
-            secure = await self._start_tls(stream, to, deadline)
+            secure = await self._start_tls(stream, context, to, deadline)
             async with asyncio.timeout_at(deadline):
-                return await RpcClientStream(secure, RESPONSE_BYTES_MAX).call(method, body)
+                return await RpcClientStream(secure, RESPONSE_BYTES_MAX).call(
+                    method, body
+                ), secure.peer
         except TlsError as error:
             raise HopError(DialStage.TLS, to.datacenter, str(error)) from error
         except StreamError as error:
@@ -62,13 +72,15 @@ class InsecureCaller:
         finally:
             stream.abort()
 
-    async def _start_tls(self, stream: PushStream, to: Destination, deadline: float) -> PushStream:
+    async def _start_tls(
+        self, stream: PushStream, context: ssl.SSLContext, to: Destination, deadline: float
+    ) -> PushStream:
         await stream.write(bytes((TYPE_BYTE_TLS_INSECURE,)))
         config = self._tls.config
         name = server_name(to.datacenter, self._domain)
         return await client_handshake(
             stream,
-            self._tls.client(verify=config.has_ca),
+            context,
             deadline=deadline,
             server_name=name,
             needed_name=name if config.verify_server_hostname else None,

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TypeAlias, cast
 
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.net.stream import PushStream
+from proconsul.net.stream import PushStream, Refusal
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
@@ -193,6 +193,11 @@ class ConnectionPool:
     def abort(self, to: Destination) -> None:
         """Closes the current connections to one server. Their calls fail."""
         for key in [key for key in self._connections if key[0] == to]:
+            self._connections.pop(key).session.abort()
+
+    def refuse(self, refusal: Refusal) -> None:
+        """Closes the connections to the servers that are no longer admitted. Their calls fail."""
+        for key in [key for key, open_ in self._connections.items() if refusal(open_.session.peer)]:
             self._connections.pop(key).session.abort()
 
     def moved(self, to: Destination) -> None:

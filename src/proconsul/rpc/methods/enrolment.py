@@ -51,11 +51,11 @@ MACHINES_RETURN_TOKENS = write("Machines.ReturnTokens", tc.LostTokens, bool, Rou
     owner=Owner.PRIMARY)
 
 AGENT_CA_TRUST = Method("AgentCA.Trust", o.DCSpecificRequest, ac.TrustResponse)
+AGENT_CA_SERVERS = Method("AgentCA.Servers", Empty, dict[str, str], Routing.HERE, access=Access.INSECURE)
 AGENT_CA_PROGRESS = Method("AgentCA.Progress", o.DCSpecificRequest, ac.Progress)
 AGENT_CA_STATUS = Method("AgentCA.Status", o.DCSpecificRequest, ac.RotationStatus, Routing.PRIMARY)
 AGENT_CA_RENEW = write("AgentCA.Renew", ac.SignedRequest, ac.TrustResponse,
     owner=Owner.DATACENTER, access=Access.INSECURE)
 AGENT_CA_ROTATE = write("AgentCA.Rotate", ac.RotateRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
-# A secondary keeps its signer across a promotion, and may need one during the handover.
 AGENT_CA_SIGN_INTERMEDIATE = write("AgentCA.SignIntermediate",
-    ac.SignedRequest, ac.TrustResponse, Routing.PRIMARY, owner=Owner.PRIMARY, is_fenced=False)
+    ac.SignedRequest, ac.TrustResponse, owner=Owner.DATACENTER)

@@ -31,7 +31,7 @@ from proconsul.net.tls_errors import TlsError
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.server import enrolment
-from proconsul.rpc.server.removed_peers import RemovedPeers
+from proconsul.rpc.server.admitted_peers import AdmittedPeers
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.loops import EventLoop
@@ -115,7 +115,7 @@ class RpcListener:
         self._config, self._handlers, self._metrics, self._tls = config, handlers, metrics, tls
         self.limiter = ConnectionLimiter(config.max_conns_per_client)
         """Assign `limiter.gateways` when the known gateways change."""
-        self.removed = RemovedPeers(config.domain)
+        self.admitted = AdmittedPeers()
         self.shared = SharedLimits(config.value_bytes_max)
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
@@ -272,7 +272,11 @@ class RpcListener:
     async def _dispatch(
         self, stream: PushStream, purpose: Purpose, connection: _Connection
     ) -> None:
-        await self.removed.serve(stream, partial(self._hand_over, stream, purpose, connection))
+        handle = partial(self._hand_over, stream, purpose, connection)
+        if purpose is Purpose.MEMBERSHIP:
+            await handle()  # it checks the peer after the peer has presented its row
+        else:
+            await self.admitted.serve(stream, handle)
 
     async def _hand_over(
         self, stream: PushStream, purpose: Purpose, connection: _Connection

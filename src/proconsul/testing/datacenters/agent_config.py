@@ -52,7 +52,7 @@ def agent_config(
 
 def _tls(spec: WorldSpec, host: Host, pki: Pki, data: Path) -> Mapping[str, object]:
     if spec.managed_ca:
-        pki.enrol(host, data)
+        pki.enrol(host, data, spec.datacenters[0].name)
         return {"agent_ca": {"enabled": True}}
     keys = pki.keys(host)
     return {

@@ -15,10 +15,11 @@ from pathlib import Path
 import msgspec
 
 from proconsul.cluster import tls_files
-from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.agent_ca import AgentName, Trust
+from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER
+from proconsul.domain.federation.membership import UNLISTED_KEYS, Membership
 from proconsul.pki import agent_ca, certs
 from proconsul.runtime import atomic_file
-from proconsul.settings.enrolment import AgentCaSection
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
@@ -46,21 +47,23 @@ class Pki:
         certs.write_new(directory / "consul-agent-ca-key.pem", self._ca.key, secret=True)
         self.gossip_key = base64.b64encode(os.urandom(32)).decode()
         self._root = agent_ca.create_root(1, datetime.now(UTC))
+        self._record = Membership()
         self._managed: dict[str, AgentKeys] = {}
 
-    def enrol(self, host: Host, data: Path) -> None:
+    def enrol(self, host: Host, data: Path, primary: str) -> None:
         """Gives a host its first certificate of the managed CA, as an invitation would."""
         own = data / defaults.AGENT_CERT_FILE
         self._managed[host.label] = AgentKeys(data / defaults.AGENT_CA_FILE, own, own)
         if own.exists():
             return
-        root, key = self._root, agent_ca.new_key()
-        name = AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,))
-        request, now = agent_ca.signing_request(key), datetime.now(UTC)
-        chain = agent_ca.sign_agent(
-            root, name, defaults.DOMAIN, request, now, AgentCaSection().cert_ttl_s
+        root, name = (
+            self._root,
+            AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,)),
         )
-        tls_files.install(data, key, Issued(chain, root.certificate))
+        record = self._record.merged(Membership.of(Trust().with_root(primary, root), UNLISTED_KEYS))
+        role = SERVER if host.is_server else GATEWAY if host.is_gateway else CLIENT
+        row = tls_files.enrol_offline(data, name, (role,), root, record)
+        self._record = record.merged(Membership.of(row))
         if host.is_server and host.is_primary:  # any of them may be the first leader
             atomic_file.write(data / tls_files.FIRST_CA_FILE, msgspec.json.encode(root).decode())
 

@@ -5,11 +5,21 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from proconsul.domain.enrolment.agent_ca import KnownSigner, Phase, Root, Trust
 from proconsul.domain.federation import membership as m
 from proconsul.domain.federation.roles import Promotion, Roles
 
 names, ids, numbers = st.sampled_from(["dc1", "dc2"]), st.sampled_from("ab"), st.integers(0, 2)
+trusts = st.builds(
+    Trust,
+    st.lists(st.builds(Root, ids, st.integers(1, 2)), min_size=2, max_size=3).map(tuple),
+    st.lists(st.builds(KnownSigner, names, ids, ids, st.booleans()), max_size=3).map(tuple),
+    st.sampled_from(Phase),
+    st.lists(names, max_size=2).map(tuple),
+)
 rows = st.one_of(
+    trusts,
+    st.builds(m.Endorsement, trusts, ids, ids),
     st.builds(Roles().promoted, st.builds(Promotion, numbers, numbers, names, names)),
     st.builds(Roles, removals=st.dictionaries(names, numbers)),
     st.builds(m.Datacenter, names, numbers, numbers, st.binary(max_size=1), st.booleans()),
@@ -35,6 +45,7 @@ def test_merging_never_undoes_a_removal_a_revocation_or_an_epoch(
 ) -> None:
     merged = a.merged(b)
     assert merged.roles.latest >= a.roles.latest
+    assert merged.trust.progress >= a.trust.progress
     assert merged.revocations.keys() >= a.revocations.keys()
     for row in a.machines.values():
         if row.incarnation <= a.roles.incarnation(row.datacenter) and not a.belongs(row):

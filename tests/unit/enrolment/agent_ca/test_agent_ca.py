@@ -16,13 +16,11 @@ from proconsul.agent.client import ClientCore
 from proconsul.app.server_core import ServerCore
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import (
-    AGENT_CA,
     AGENTS,
     AgentCaState,
     AgentName,
     Issued,
     Phase,
-    RevokeRequest,
     RotateRequest,
     SignedRequest,
     Signer,
@@ -30,7 +28,7 @@ from proconsul.domain.enrolment.agent_ca import (
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca import client as renewal
-from proconsul.enrolment.agent_ca import rotation, signers, signing
+from proconsul.enrolment.agent_ca import following, listing, rotation, signing
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import claims_of, sign_request, split_key
@@ -50,9 +48,9 @@ DAY_S = 86400
 WEB = AgentName("dc1", "web")
 
 
-def signed_by(signer: Signer, name: AgentName, age_s: float = 0) -> str:
+def signed_by(signer: Signer, name: AgentName, age_s: float = 0, key: str = "") -> str:
     """Returns the content of an agent's file, valid for a day."""
-    key, now = agent_ca.new_key(), datetime.now(UTC) - timedelta(seconds=age_s)
+    key, now = key or agent_ca.new_key(), datetime.now(UTC) - timedelta(seconds=age_s)
     request = agent_ca.signing_request(key)
     return agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
 
@@ -67,11 +65,21 @@ class Agents:
         self.contexts: dict[str, ServerContext] = {}
         self.scopes: dict[str, TaskScope] = {}
 
-    def enrol(self, node: str, signer: Signer | None = None, age_s: float = 0) -> None:
-        is_server, signer = node.startswith("dc"), signer or self.root
-        name = AgentName(node if is_server else "dc1", node, is_server)
-        chain, key = split_key(signed_by(signer, name, age_s))
-        tls_files.install(self.directory / node, key, Issued(chain, signer.root.certificate))
+    async def enrol(self, node: str, signer: Signer | None = None, age_s: float = 0) -> str:
+        """Lists a new key in dc1, and returns the content of the agent's file."""
+        is_server, signer, data = node.startswith("dc"), signer or self.root, self.directory / node
+        name, membership = (
+            AgentName(node if is_server else "dc1", node, is_server),
+            self.contexts["dc1"].membership,
+        )
+        roles = ("server" if is_server else "client",)
+        await membership.commit(
+            tls_files.enrol_offline(data, name, roles, signer, membership.current)
+        )
+        _, key = split_key((data / "tls/agent.pem").read_text())
+        chain, _ = split_key(signed_by(signer, name, age_s, key))
+        tls_files.install(data, key, Issued(chain, signer.root.certificate))
+        return chain + key
 
     def tls(self, node: str) -> TlsConfig:
         ca, own = (str(self.directory / node / "tls" / name) for name in ("ca.pem", "agent.pem"))
@@ -88,7 +96,7 @@ class Agents:
     async def start(self, node: str) -> None:
         data, tls, metrics, issue = self.directory / node, self.tls(node), Metrics(), None
         if not data.exists():
-            self.enrol(node)
+            await self.enrol(node)
         core: ServerCore | ClientCore
         if node.startswith("dc"):
             own, address = identity(node, datacenter=node), (LOOPBACK, free_port())
@@ -117,6 +125,7 @@ class Agents:
         self.scopes[node] = TaskScope(node)
         _ = self.scopes[node].spawn("renewal", renewer.run())
         await until(lambda: self.has_confirmed(own.datacenter, node))
+        await until(lambda: self.state(own.datacenter).signers)
 
     def has_confirmed(self, datacenter: str, node: str) -> bool:
         record = self.contexts[datacenter].store.metadata.get(AGENTS, node).value
@@ -137,11 +146,11 @@ class Agents:
         assert await self.cores[at].call(methods.AGENT_CA_ROTATE, request)
 
     async def rotated(self, at: str = "dc1") -> None:
-        await until(lambda: self.state(at).trust.phase is Phase.STABLE)
+        await until(lambda: self.contexts[at].membership.current.trust.phase is Phase.STABLE)
         assert self.root.root not in self.state(at).trust.roots
 
-    async def renew(self, own: str) -> str:
-        key = agent_ca.new_key()
+    async def renew(self, own: str, key: str = "") -> str:
+        key = key or split_key(own)[1]
         request = sign_request(SignedRequest(csr=agent_ca.signing_request(key), is_due=True), own)
         return (await self.cores["dc1"].call(methods.AGENT_CA_RENEW, request)).certificate + key
 
@@ -158,7 +167,8 @@ async def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
         monkeypatch.setattr(renewal, name, 0.02)
     monkeypatch.setattr(renewal, "RETRY_S_MAX", 0.1)
     monkeypatch.setattr(rotation, "POLL_S", 0.02)
-    monkeypatch.setattr(signers, "RETRY_S", 0.02)
+    monkeypatch.setattr(following, "RETRY_S", 0.02)
+    monkeypatch.setattr(following, "POLL_S", 0.02)
     agents = Agents(tmp_path)
     try:
         await agents.start("dc1")
@@ -168,29 +178,23 @@ async def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
             await agents.stop(node)
 
 
-async def test_a_renewal_keeps_the_name_and_the_old_key_expires_when_the_new_one_is_used(
-    agents: Agents,
-) -> None:
-    first = signed_by(agents.root, WEB)
-    second = await agents.renew(first)
-    await agents.renew(first)  # as if a repeated request had been delayed
-    assert claims_of(await agents.renew(second)).name == claims_of(first).name
-    with pytest.raises(ProconsulError, match="replaced by a newer one"):
-        await agents.renew(first)
-
-
 async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -> None:
-    own = signed_by(agents.root, WEB)
+    own = await agents.enrol("web")
     await agents.renew(own)
     (chain, key), now = split_key(own), datetime.now(UTC)
     as_ca = Signer(agents.root.root, "", chain, chain, key)
     stranger, request = agent_ca.create_root(1, now), agent_ca.signing_request(key)
     for name in (AgentName("dc1", "web", True), AgentName("dc1", "db")):
-        for signer in (as_ca, stranger, replace(stranger, chain=agents.root.certificate)):
+        for signer in (
+            agents.root,
+            as_ca,
+            stranger,
+            replace(stranger, chain=agents.root.certificate),
+        ):
             forged = agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
-            with pytest.raises(ProconsulError, match="no trusted signer"):
+            with pytest.raises(ProconsulError, match="is not listed"):
                 await agents.renew(forged)
-            with pytest.raises(ProconsulError, match="needs a server's certificate"):
+            with pytest.raises(ProconsulError, match="is not listed"):
                 await agents.intermediate(forged)
     servers, _ = split_key(signed_by(agents.root, AgentName("dc1", "s2", True)))
     with pytest.raises(ProconsulError, match="not signed by the key"):
@@ -201,16 +205,29 @@ async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -
         await agents.intermediate(own)
 
 
-async def test_a_revoked_agent_needs_a_newer_certificate(agents: Agents) -> None:
-    own = await agents.renew(signed_by(agents.root, WEB))
-    await agents.cores["dc1"].call(methods.AGENT_CA_REVOKE, RevokeRequest(node="Web"))
-    with pytest.raises(ProconsulError, match="is revoked"):
-        await agents.renew(own)
-    await agents.renew(signed_by(agents.root, WEB, age_s=-2))
+async def test_a_client_gets_no_address_that_it_has_certified_itself(agents: Agents) -> None:
+    _, key = split_key(await agents.enrol("web"))
+    stranger = agent_ca.create_root(1, datetime.now(UTC))
+    forged = signed_by(stranger, replace(WEB, addresses=("10.0.0.1",)), key=key)
+    assert "10.0.0.1" not in claims_of(await agents.renew(forged)).name.addresses
+
+
+async def test_a_revocation_ends_every_key_to_which_an_older_agent_has_changed(
+    agents: Agents,
+) -> None:
+    first, membership = await agents.enrol("web"), agents.contexts["dc1"].membership
+    (row,) = membership.current.members("dc1", "web")
+    second = await agents.renew(first, agent_ca.new_key())
+    assert claims_of(await agents.renew(second)).name == claims_of(first).name
+    await membership.commit(*listing.revocations_of(membership.current, row, 0, ""))
+    for own in (first, second):
+        with pytest.raises(ProconsulError, match="is revoked"):
+            await agents.renew(own)
+    await agents.renew(await agents.enrol("web"))
 
 
 async def test_a_client_renews_a_certificate_that_has_expired(agents: Agents) -> None:
-    agents.enrol("web", age_s=90 * DAY_S)
+    await agents.enrol("web", age_s=90 * DAY_S)
     await agents.start("web")
     assert await agents.cores["web"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
 
@@ -220,7 +237,7 @@ async def test_a_certificate_from_a_leader_with_a_wrong_clock_is_not_installed(
 ) -> None:
     context = agents.contexts["dc1"]
     monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + DAY_S * 10**9)
-    agents.enrol("web", age_s=0.7 * DAY_S)
+    await agents.enrol("web", age_s=0.7 * DAY_S)
     starting = asyncio.ensure_future(agents.start("web"))
     await until(lambda: "compare the clocks" in caplog.text)
     monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + 1800 * 10**9)
@@ -247,7 +264,7 @@ async def test_a_rotation_waits_for_an_agent_that_catches_up_after_it_was_skippe
 
 
 async def test_a_rotation_closes_open_connections_of_old_certificates(agents: Agents) -> None:
-    agents.enrol("thief")
+    await agents.enrol("thief")
     pool = ConnectionPool(DirectDialer(TlsContexts(agents.tls("thief"))), Metrics())
     server = agents.cores["dc1"].router.servers("dc1")[0].destination
     deadline = asyncio.get_running_loop().time() + 60
@@ -257,7 +274,7 @@ async def test_a_rotation_closes_open_connections_of_old_certificates(agents: Ag
     assert not await pool.ping(server, deadline)
     assert not await pool.ping(server, deadline)  # on a new connection
     await pool.aclose()
-    with pytest.raises(ProconsulError, match="no trusted signer"):
+    with pytest.raises(ProconsulError, match="is not listed"):
         await agents.renew(signed_by(agents.root, WEB))
 
 
@@ -269,7 +286,7 @@ async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: 
     for roles in (removed, removed.with_removal("dc2", removed=False)):
         await agents.contexts["dc1"].update_record(ROLES, lambda _: roles)  # noqa: B023 - awaited
         for datacenter in ("dc2", "dc3"):
-            with pytest.raises(ProconsulError, match="not removed"):
+            with pytest.raises(ProconsulError, match="is not listed"):
                 await agents.intermediate(signed_by(stolen, AgentName(datacenter, "s", True)))
         await until(lambda: any(signer.revoked for signer in agents.state().trust.signers))
 
@@ -282,11 +299,9 @@ async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
     await agents.scopes["dc1"].aclose()  # so the primary advances only by this test
     if phase is not Phase.STABLE:
         await agents.rotate()
-    while agents.state().trust.phase is not phase:
-        await until(lambda: agents.state("dc2").trust == agents.state().trust)
-        await signing.update_state(
-            agents.contexts["dc1"], lambda state: state.with_trust(state.trust.advanced())
-        )
+    primary = agents.contexts["dc1"]
+    while (trust := primary.membership.current.trust).phase is not phase:
+        await signing.commit_trust(primary, trust.advanced())
     await until(lambda: agents.state("dc2").trust.phase is phase)
     await agents.stop("dc1")
     promoted = Roles().promoted(Promotion(1, 0, "dc2", "dc1", forced=True))
@@ -297,17 +312,6 @@ async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
     assert agents.bundle("dc2") == agents.state("dc2").trust.bundle
 
 
-async def test_an_old_snapshot_does_not_bring_a_retired_root_back(agents: Agents) -> None:
-    before = agents.state()
-    await agents.rotate()
-    await agents.rotated()
-    await agents.contexts["dc1"].update_record(AGENT_CA, lambda _: before)
-    core = agents.cores["dc1"]
-    assert isinstance(core, ServerCore)
-    await core.server.leadership.reassert()
-    await until(lambda: agent_ca.oldest_generation(agents.bundle("dc1")) == 3)
-
-
 async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
     agents: Agents,
 ) -> None:
@@ -315,7 +319,7 @@ async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
     await agents.stop("dc2")
     await agents.rotate("dc2")
     await agents.rotated()
-    agents.enrol("dc2", agents.state().signers[0], age_s=-2)
+    await agents.enrol("dc2", agents.state().signers[0], age_s=-2)
     await agents.start("dc2")
     await until(lambda: agents.state("dc2").trust == agents.state().trust)
     await until(lambda: agents.has_confirmed("dc2", "dc2"))

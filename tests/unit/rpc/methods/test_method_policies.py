@@ -34,14 +34,14 @@ def test_the_primary_owns_the_data_that_secondaries_replicate() -> None:
         "ACL.AuthMethodDelete", "ACL.Login", "ACL.Logout", "ConfigEntry.Apply", "ConfigEntry.Delete",
         "Intention.Apply", "ConnectCA.ConfigurationSet", "Invitation.Create", "Invitation.Redeem",
         "Machines.ClaimTokens", "Machines.ReturnTokens",
-        "Invitation.Revoke", "AgentCA.Rotate", "AgentCA.SignIntermediate", "Federation.Remove",
+        "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove",
     }  # fmt: skip
 
 
-def test_only_four_writes_to_the_primary_begin_outside_the_fence() -> None:
+def test_only_three_writes_to_the_primary_begin_outside_the_fence() -> None:
     shared = _names(lambda m: m.owner is Owner.PRIMARY or m.route is Routing.PRIMARY)
     assert shared - _names(lambda m: m.is_read or m.is_fenced) == {
-        "ACL.Login", "AgentCA.SignIntermediate", "Federation.Remove", "FederationState.Apply",
+        "ACL.Login", "Federation.Remove", "FederationState.Apply",
     }  # fmt: skip
 
 
@@ -52,6 +52,7 @@ def test_callers_without_a_certificate_can_only_obtain_one() -> None:
     }
     assert _names(lambda m: m.access is Access.INSECURE) == {
         "AutoConfig.Request", "AutoConfig.InitialConfiguration", "AutoEncrypt.Sign", "AgentCA.Renew",
+        "AgentCA.Servers",
     }  # fmt: skip
 
 

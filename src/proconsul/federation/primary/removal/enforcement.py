@@ -15,38 +15,14 @@ from proconsul.domain.federation.states import (
     FederationStateRequest,
 )
 from proconsul.domain.log.messages import MessageType
-from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
-    from proconsul.server.network import ServerNetwork
-    from proconsul.server.port import ServerPort
 
 log = logging.getLogger("proconsul.federation")
 
 RECHECK_S, RETRY_S = 600.0, 2.0
-
-
-async def keep_out(
-    context: ServerContext, network: ServerNetwork, port: ServerPort, federation: Federation | None
-) -> None:
-    """Refuses the certificates and the WAN members of removed datacenters. Runs on every server."""
-    applied = frozenset[str]()
-    while True:
-        removed = context.membership.roles.removed - {context.datacenter}
-        if removed == applied:
-            await context.membership.changed.wait(RECHECK_S)
-            continue
-        log.info("datacenters that are removed from the federation: %s", sorted(removed))
-        port.refuse(removed)
-        if network.gossip.wan is not None:
-            await network.gossip.wan.exclude(tuple(f".{name}" for name in removed))
-        for name in removed - applied:
-            network.connections.disconnect(name)
-            if federation is not None and federation.transport is not None:
-                federation.transport.retire(name)
-        applied = removed
 
 
 async def purge(context: ServerContext, datacenter: str) -> None:

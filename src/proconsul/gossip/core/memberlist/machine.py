@@ -174,10 +174,10 @@ class Memberlist:
         self._now = now
         self._membership.announce(now)
 
-    def exclude(self, suffixes: tuple[str, ...], now: float) -> None:
-        """Forgets and ignores the nodes whose names end with a suffix."""
+    def exclude(self, matches: Callable[[str], bool], now: float) -> None:
+        """Forgets and ignores the nodes whose names match."""
         self._now = now
-        self._membership.exclude(suffixes, now)
+        self._membership.exclude(matches, now)
 
     def send_user(self, node: str, data: bytes, now: float, address: Address | None = None) -> bool:
         """Sends a user message in one datagram, which may get lost.

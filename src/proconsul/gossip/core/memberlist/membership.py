@@ -77,7 +77,7 @@ class Membership:
         """How many unknown nodes may be introduced now, and the time of that count."""
         self._is_solicited = False
         """True while merging a requested table that is exempt from the limit."""
-        self._excluded: tuple[str, ...] = ()
+        self._is_excluded: Callable[[str], bool] = lambda _name: False
         self.leaving = False
         self.on_left: Callable[[GossipNode, bytes], None] = lambda node, rumour: None
         """Called with another node that is said to have left, and with that rumour."""
@@ -127,11 +127,11 @@ class Membership:
         lead = LEAD_MAX // 2 if node.name == self._config.name else LEAD_MAX
         return incarnation <= max(INCARNATION_MAX, node.incarnation) + lead
 
-    def exclude(self, suffixes: tuple[str, ...], now: float) -> None:
-        """Drops the other nodes whose names end with a suffix, and ignores all rumours about them."""
-        self._excluded = suffixes
+    def exclude(self, matches: Callable[[str], bool], now: float) -> None:
+        """Drops the other nodes whose names match, and ignores all rumours about them."""
+        self._is_excluded = matches
         for node in self._ring:
-            if node.name.endswith(suffixes) and node.name != self._config.name:
+            if matches(node.name) and node.name != self._config.name:
                 self._clear_suspicion(node.name)
                 was_gone = node.gone
                 node.state, node.state_change = _DEAD, float("-inf")
@@ -346,7 +346,7 @@ class Membership:
         return False
 
     def _insert(self, m: Alive, now: float) -> GossipNode | None:
-        if m.node.endswith(self._excluded):
+        if m.node != self._config.name and self._is_excluded(m.node):
             return None
         if not self._allowed(m) or not (
             m.node == self._config.name or self._admit_unknown_node(now)

@@ -8,7 +8,7 @@ leave.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from proconsul.gossip.core.memberlist import JoinDone, LeaveDone, MemberlistOutput
 from proconsul.gossip.core.serf.config import USER_EVENT_BYTES_MAX, SerfConfig, SerfError
@@ -159,14 +159,14 @@ class Serf:
         if self.roster.others_alive():
             node.intent_broadcasts.queue(wire.encode_leave(message))
 
-    def exclude(self, suffixes: tuple[str, ...], now: float) -> None:
-        """Forgets and ignores the members whose names end with a suffix.
+    def exclude(self, matches: Callable[[str], bool], now: float) -> None:
+        """Forgets and ignores the members whose names match.
 
         Unlike `force_leave`, this tells no other node, and a running member cannot refute it.
         """
         self.node.now = now
-        self.memberlist.exclude(suffixes, now)
-        self.roster.forget(suffixes)
+        self.memberlist.exclude(matches, now)
+        self.roster.forget(matches)
 
     def set_tags(self, tags: Mapping[str, str], now: float) -> None:
         """Replaces this node's tags. Raises `SerfError` if they do not fit into 512 bytes."""

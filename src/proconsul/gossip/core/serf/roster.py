@@ -242,10 +242,10 @@ class Roster:
 
     # --- forgetting ---------------------------------------------------------------------------
 
-    def forget(self, suffixes: tuple[str, ...]) -> None:
-        """Forgets the other members whose names end with a suffix."""
+    def forget(self, matches: Callable[[str], bool]) -> None:
+        """Forgets the other members whose names match."""
         for name, state in list(self._states.items()):
-            if name.endswith(suffixes) and name != self._config.node_name:
+            if matches(name) and name != self._config.node_name:
                 self._erase(name, state, "excluded")
 
     def next_prune(self) -> float | None:

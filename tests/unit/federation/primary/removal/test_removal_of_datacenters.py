@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Roles
@@ -22,13 +23,14 @@ from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
-from proconsul.rpc.server.removed_peers import RemovedPeers, datacenters_of
+from proconsul.rpc.server.admitted_peers import AdmittedPeers
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 from tests.support.grpc_support import connected
 from tests.support.promotion_support import federation
+from tests.support.server_support import identity
 from tests.support.single_server import call, leading_server
 
 cluster = pytest.fixture(started_primary, name="cluster")
@@ -175,12 +177,13 @@ async def test_a_peer_is_cut_off_if_all_its_datacenters_are_removed(
     datacenters: str, is_refused: bool
 ) -> None:
     names = tuple(f"server.{name}.consul" for name in datacenters.split())
-    stream, peers = SimpleNamespace(peer=PeerInfo(("10.0.0.1", 1), names)), RemovedPeers("consul.")
+    stream, peers = SimpleNamespace(peer=PeerInfo(("10.0.0.1", 1), names)), AdmittedPeers()
     steps = []
 
     async def handle() -> None:
         steps.append("begun")
-        peers.refuse(frozenset({"dc3", "dc4"}))
+        record = Membership(Roles(removals={"dc3": 1, "dc4": 1}))
+        peers.refuse(PeerAdmission(record, identity("s1")).refusal)
         for _ in range(3):
             await asyncio.sleep(0)
         steps.append("ended")

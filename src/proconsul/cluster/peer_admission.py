@@ -1,0 +1,84 @@
+"""Decides by the membership record with whom an agent talks (ADR 38, rule 4).
+
+OpenSSL has verified the chain by then. With the managed CA that proves little, since every server holds a
+signer. With another CA, only the removal of whole datacenters is enforced.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from urllib.parse import unquote
+
+from proconsul.cluster.identity import Identity
+from proconsul.domain.federation.membership import Membership, Revoked
+from proconsul.domain.federation.server_names import URI_PREFIX, server_name
+from proconsul.net.stream import PeerInfo
+
+_AGENT_URI = re.compile(rf"{URI_PREFIX}([^/]+)/(server|client)/([^/]+)")
+_SPIFFE_ID = re.compile(r"spiffe://[^/]+/(?:agent/client|ns/[^/]+)/dc/([^/]+)/.+")
+
+
+def datacenters_of(peer: PeerInfo, domain: str) -> set[str]:
+    """Returns the datacenters to which a certificate may belong. The most specific kind of name decides.
+
+    A server's certificate may have `server.<dc>.<domain>` for further datacenters, such as the primary.
+    """
+    suffix = rf"\.([^.]+)\.{re.escape(domain.rstrip('.').lower())}"
+    for pattern, names in (
+        (_SPIFFE_ID, peer.uris),
+        (re.compile(rf".+\.server{suffix}"), peer.dns_names),
+        (re.compile(rf"(?:server|client|cli){suffix}"), peer.dns_names),
+    ):
+        if found := {match[1] for name in names if (match := pattern.fullmatch(name.lower()))}:
+            return found
+    return set()
+
+
+@dataclass(frozen=True)
+class PeerAdmission:
+    """The decisions of one agent by one copy of the record. Any thread may use it."""
+
+    record: Membership
+    identity: Identity
+
+    def refusal(self, peer: PeerInfo) -> str:
+        """Returns why the holder of a verified certificate is refused, or ""."""
+        record, domain = self.record, self.identity.domain
+        removed = record.roles.removed - {self.identity.datacenter}
+        if removed and (names := datacenters_of(peer, domain)) and names <= removed:
+            return f"a datacenter that was removed, stop its agents: datacenter={min(names)}"
+        if not (record.is_strict or record.machines):
+            return ""
+        if not (uri := len(peer.uris) == 1 and _AGENT_URI.fullmatch(peer.uris[0])):
+            return "a certificate that names no machine"
+        datacenter, is_server, node = uri[1], uri[2] == "server", unquote(uri[3]).lower()
+        names = {f"client.{datacenter}.{domain.rstrip('.')}"}
+        if is_server:
+            names = {server_name(datacenter, domain, label) for label in ("", node)}
+        problem = self.key_problem(datacenter, node, peer.key_id, is_server=is_server)
+        if {*map(str.lower, peer.dns_names)} - {*map(str.lower, names), "localhost"}:
+            problem = "claims the name of another"
+        return (
+            problem
+            and f"a machine that {problem}: node={node[:255]!r} datacenter={datacenter[:63]!r}"
+        )
+
+    def key_problem(self, datacenter: str, node: str, key_id: str, *, is_server: bool) -> str:
+        """Returns why a key does not count under this name and role, such as "is revoked", or ""."""
+        record = self.record
+        if (row := record.machine(datacenter, node, key_id)) is None:
+            if record.revocation(Revoked.KEY, key_id):
+                return "is revoked"
+            return "is not listed" if record.is_strict else ""
+        if not record.belongs(row, self.identity.datacenter):
+            return "is revoked"
+        return "" if row.is_server == is_server else "is not listed in this role"
+
+    def ended_nodes(self) -> set[tuple[str, str]]:
+        """Returns (datacenter, node) for each name whose machines are all revoked or removed."""
+        if not self.record.is_strict:
+            return set()  # an older build may have enrolled a successor without listing it
+        rows, own = self.record.machines.values(), self.identity.datacenter
+        held = {(row.datacenter, row.node) for row in rows if self.record.belongs(row, own)}
+        return {(row.datacenter, row.node) for row in rows} - held

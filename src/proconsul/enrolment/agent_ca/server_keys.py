@@ -1,0 +1,85 @@
+"""Keeps a client agent's list of its servers' keys current, and refuses all other servers (ADR 38).
+
+The client asks each server whose tag announces news, so a revoked server cannot withhold its revocation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from proconsul.cluster import membership_file
+from proconsul.cluster.client_view import SERVERS_TAG, digest_of
+from proconsul.cluster.identity import Identity
+from proconsul.cluster.peer_admission import PeerAdmission
+from proconsul.cluster.role_hints import FETCH_S, RoleHints
+from proconsul.domain.base import decode, encode
+from proconsul.domain.federation.membership import Membership
+from proconsul.net.tls_config import TlsContexts
+from proconsul.net.tls_errors import TlsUnlistedError
+from proconsul.pki.agent_listings import vouched
+from proconsul.rpc import methods
+from proconsul.rpc.client.insecure import InsecureCaller
+from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Empty
+from proconsul.runtime.workers import compute
+from proconsul.util.errors import ProconsulError
+
+
+class ServerKeys:
+    """Give the member events to `hints`, and run it. The constructor reads the saved copy, and blocks."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        tls: TlsContexts,
+        pool: ConnectionPool,
+        data_dir: Path,
+        source: str,
+    ) -> None:
+        """`source` is the IP address to dial from."""
+        self._identity, self._tls, self._pool = identity, tls, pool
+        self._data_dir, self._caller = data_dir, InsecureCaller(tls, identity.domain, source)
+        self._record = self._saved = membership_file.read(data_dir)
+        self._digest = ""
+        """Of the last view that was accepted."""
+        self._learning = asyncio.Lock()
+        self.hints = RoleHints(self._fetch, SERVERS_TAG)
+        tls.servers.refusal = PeerAdmission(self._record, identity).refusal
+
+    async def _fetch(self, server: Destination, digest: str) -> None:
+        if digest == self._digest:
+            return
+        method, deadline = methods.AGENT_CA_SERVERS, asyncio.get_running_loop().time() + FETCH_S
+        context = self._tls.for_introductions()
+        body, peer = await self._caller.call_with(
+            context, server, method.name, encode(Empty()), deadline
+        )
+        rows = decode(body, method.response)
+        view = Membership.decode(rows)
+        async with self._learning:
+            # Any datacenter may have been promoted while this client had no server.
+            proved = await compute(vouched, self._record, view, None)
+            if reason := PeerAdmission(self._record.merged(proved), self._identity).refusal(peer):
+                raise TlsUnlistedError(reason)
+            await self._learn(view)
+            self._digest = digest_of(rows)
+
+    async def _learn(self, view: Membership) -> None:
+        known = self._record
+        if view.revocations.keys() - known.revocations.keys():
+            # The revoked server may have named further servers and signers.
+            known = Membership(known.roles, revocations=known.revocations)
+        self._record = record = replace(known.merged(view), endorsements={})
+        admission = PeerAdmission(record, self._identity)
+        self._tls.servers.refusal = admission.refusal
+        self._pool.refuse(admission.refusal)
+        if record != self._saved:
+            try:
+                await asyncio.to_thread(membership_file.write, self._data_dir, record)
+            except OSError as error:
+                raise ProconsulError(f"cannot save the keys of the servers: {error}") from error
+            self._saved = record

@@ -1,0 +1,217 @@
+"""Brings a federation from before the membership record into it, one machine at a time (ADR 38).
+
+Older builds pin keys in `AGENTS`, name machines in their tokens, and copy `Trust` by RPC. Each datacenter
+lists its machines, and says so once none of its servers can sign an unlisted key. When all have, the primary
+revokes the unlisted keys. Until then, a valid certificate is enough for a connection, as it was.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.base import bytes_of
+from proconsul.domain.enrolment.agent_ca import (
+    AGENT_CA,
+    AGENTS,
+    AgentName,
+    AgentRecord,
+    KnownSigner,
+)
+from proconsul.domain.enrolment.machines import AGENT, CLIENT, GATEWAY, SERVER
+from proconsul.domain.enrolment.token_owners import owner_of
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import (
+    UNLISTED_KEYS,
+    Datacenter,
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+    Row,
+)
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.pki.agent_proofs import AgentCertificate
+from proconsul.rpc import methods
+from proconsul.runtime.scheduler import Steps, run_steps
+from proconsul.server.context import ServerContext
+from proconsul.state.store import Store
+from proconsul.state.table import TOKENS
+from proconsul.util.errors import ProconsulError
+from proconsul.wire.gotime import decode_time
+
+log = logging.getLogger("proconsul.agent_ca")
+
+POLL_S, CALL_S = 1.0, 5.0
+KEYS_MAX = 256
+"""Of one machine. An agent of an older build needs another at each renewal."""
+
+
+def has_listed(record: Membership, datacenter: str) -> bool:
+    """Returns True if a datacenter has finished its part of the upgrade, or never needed one."""
+    row = record.datacenter(datacenter)
+    return record.is_strict or (row is not None and row.lists_machines)
+
+
+def imported_rows(record: Membership, store: Store, datacenter: str) -> Steps[list[Row]]:
+    """Returns the rows for the CA, the pins and the revocations that an older build left in a state."""
+    state = store.metadata.get(AGENT_CA).value
+    if state is None or has_listed(record, datacenter):
+        return []
+    rows: list[Row] = [state.trust]
+    tokens = yield from _tokens_by_node(store, datacenter)
+    for pin in store.metadata.all(AGENTS).value:
+        if pin.name.datacenter == datacenter:
+            rows += _rows_of_pin(record, pin, tokens[pin.name.node.lower()])
+    return rows
+
+
+def _rows_of_pin(
+    record: Membership, pin: AgentRecord, tokens: Mapping[str, ACLToken]
+) -> Iterator[Row]:
+    known = {key: record.machine(pin.name.datacenter, pin.name.node, key) for key in pin.key_ids}
+    row = next(filter(None, known.values()), None) or _row(record, pin.name, tokens)
+    yield from (_with_key(row, key) for key, listed in known.items() if listed is None)
+    if pin.key_ids:
+        return
+    if row.enrolled_s > pin.since_s:  # the tokens are those of a successor
+        row = _row(record, pin.name, {})
+    yield (row := _with_key(row, f"unknown-{row.enrolment_id}"))
+    for kind, subject in ((Revoked.KEY, row.key_id), (Revoked.MACHINE, row.enrolment_id)):
+        yield Revocation(kind, subject, pin.since_s, "revoked before the upgrade")
+
+
+def _tokens_by_node(store: Store, datacenter: str) -> Steps[Mapping[str, Mapping[str, ACLToken]]]:
+    """Returns the tokens of each machine by kind. An original counts before its clones."""
+    tokens = yield from store.acl.all(TOKENS, lambda token: owner_of(token) is not None)
+    found: dict[str, dict[str, ACLToken]] = defaultdict(dict)
+    for token in sorted(tokens.value, key=_created_s):
+        if (owner := owner_of(token)) and owner.datacenter == datacenter:
+            found[owner.node].setdefault(owner.kind, token)
+    return found
+
+
+def _created_s(token: ACLToken) -> int:
+    return decode_time(bytes_of(token.raw_create_time)) // 10**9
+
+
+def _row(record: Membership, name: AgentName, tokens: Mapping[str, ACLToken]) -> ListedMachine:
+    """Returns a machine's row without a key. Every server and every snapshot yield the same one."""
+    node, incarnation = name.node.lower(), record.roles.incarnation(name.datacenter)
+    roles = (GATEWAY,) * (GATEWAY in tokens) + (SERVER,) * name.is_server or (CLIENT,)
+    by_name = uuid.uuid5(uuid.NAMESPACE_URL, f"{name.datacenter}/{incarnation}/{node}")
+    row = ListedMachine(name.datacenter, node, "", str(by_name), roles, incarnation)
+    if (token := tokens.get(AGENT)) is None:
+        return row
+    return replace(row, enrolment_id=token.accessor_id, enrolled_s=_created_s(token))
+
+
+def _with_key(row: ListedMachine, key_id: str) -> ListedMachine:
+    return replace(row, key_id=key_id, signer="", signature="")
+
+
+def is_earlier(context: ServerContext, held: AgentCertificate, signer: KnownSigner | None) -> bool:
+    """Returns True if the certificate of an unlisted key stands for an enrolment by an older build.
+
+    After the upgrade, that needs a primary's signer, which could as well have signed a row.
+    """
+    record, datacenter, node = (
+        context.membership.current,
+        held.name.datacenter,
+        held.name.node.lower(),
+    )
+    issuers = record.roles.issuers(context.config.identity.primary_datacenter)
+    if (end := record.revocations.get(UNLISTED_KEYS.id)) is None:
+        issuers.add(datacenter)
+    elif not 0 < held.issued_s <= end.at_s or record.roles.incarnation(datacenter):
+        return False
+    if signer is None or signer not in record.valid_signers() or signer.datacenter not in issuers:
+        return False
+    namesakes = (
+        row for row in record.machines.values() if (row.datacenter, row.node) == (datacenter, node)
+    )
+    revocations = (record.revocation(Revoked.MACHINE, row.enrolment_id) for row in namesakes)
+    superseded_s = [row.at_s for row in revocations if row]
+    if (
+        pin := context.store.metadata.get(AGENTS, node).value
+    ) and pin.name.datacenter == datacenter:
+        superseded_s.append(pin.since_s)
+    return held.issued_s > max(superseded_s, default=0) and datacenter not in record.roles.removed
+
+
+async def earlier_listing(context: ServerContext, held: AgentCertificate) -> ListedMachine:
+    """Returns the row for a certificate that `is_earlier` has accepted."""
+    tokens = await run_steps(_tokens_by_node(context.store, context.datacenter))
+    return _with_key(
+        _row(context.membership.current, held.name, tokens[held.name.node.lower()]), held.key_id
+    )
+
+
+async def list_next_key(context: ServerContext, row: ListedMachine, key_id: str) -> None:
+    """Lists the key to which an agent of an older build changes. Raises `DomainError` beyond the limit."""
+    record = context.membership.current
+    if record.machine(row.datacenter, row.node, key_id) is not None:
+        return
+    if len(record.members(row.datacenter, row.node)) >= KEYS_MAX:
+        raise DomainError(f"{row.node} has changed its key too often; upgrade its agent")
+    await context.membership.commit(_with_key(row, key_id))
+
+
+async def import_state(context: ServerContext) -> None:
+    """Lists what leaders of an older build have written. A new leader does this before it serves."""
+    if rows := await run_steps(
+        imported_rows(context.membership.refresh(), context.store, context.datacenter)
+    ):
+        await context.membership.commit(*rows)
+
+
+async def finish(context: ServerContext) -> None:
+    """A leader routine, which is idle once only listed keys count."""
+    while not context.membership.refresh().is_strict:
+        try:
+            await _announce(context)
+            await (_end if context.config.identity.is_primary else _copy_trust)(context)
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("the upgrade to the membership record has to wait: %s", error)
+        await asyncio.sleep(POLL_S)
+    await asyncio.Future()
+
+
+async def _announce(context: ServerContext) -> None:
+    record, name, servers = context.membership.current, context.datacenter, context.raft_servers()
+    if has_listed(record, name) or not servers.has(Capability.MEMBERSHIP):
+        return
+    if all(record.members(name, server.name.lower()) for server in servers.replicas):
+        await context.membership.commit(
+            Datacenter(name, record.roles.incarnation(name), lists_machines=True)
+        )
+
+
+async def _copy_trust(context: ServerContext) -> None:
+    membership, primary = context.membership, context.config.identity.primary_datacenter
+    if has_listed(membership.current, primary):
+        return
+    async with asyncio.timeout(CALL_S):
+        response = await context.call(methods.AGENT_CA_TRUST, DCSpecificRequest(datacenter=primary))
+    if membership.current.trust.merged(response.trust) != membership.current.trust:
+        await membership.commit(response.trust)
+
+
+async def _end(context: ServerContext) -> None:
+    record = context.membership.current
+    names = {
+        context.datacenter,
+        *(row.datacenter for row in record.trust.signers if not row.revoked),
+    }
+    if all(has_listed(record, name) for name in names - record.roles.removed):
+        await context.membership.commit(replace(UNLISTED_KEYS, at_s=context.unix_ns() // 10**9))
+        log.warning(
+            "from now on only listed machines are admitted; check `proconsul machines list`"
+        )

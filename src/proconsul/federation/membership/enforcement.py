@@ -1,0 +1,78 @@
+"""Keeps revoked machines and removed datacenters out of one server's connections and gossip pools.
+
+The leader removes an excluded member from Raft and from the catalog, like any that gossip has reaped.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from proconsul.cluster.peer_admission import PeerAdmission
+from proconsul.domain.federation.membership import Membership
+
+if TYPE_CHECKING:
+    from proconsul.federation.transport.gateway_federation import Federation
+    from proconsul.net.tls_config import TlsContexts
+    from proconsul.server.context import ServerContext
+    from proconsul.server.network import ServerNetwork
+    from proconsul.server.port import ServerPort
+
+log = logging.getLogger("proconsul.federation")
+
+
+def admit_by(
+    context: ServerContext, port: ServerPort, tls: TlsContexts | None, record: Membership
+) -> None:
+    """Puts a copy of the record into force for new and open connections, in both directions."""
+    refusal = PeerAdmission(record, context.config.identity).refusal
+    port.refuse(refusal)
+    if tls is not None and context.config.agent_ca.enabled:
+        tls.servers.refusal = refusal
+        tls.trust_also(_roots_for_skipped(record))
+
+
+def _roots_for_skipped(record: Membership) -> tuple[str, ...]:
+    """Returns all roots there ever were, if the last rotation has left a datacenter behind.
+
+    It can then return by its listed keys. A retired root admits no other key.
+    """
+    skipped = {name for name in record.trust.skipped if "/" not in name} - record.roles.removed
+    if not (skipped and record.is_strict):
+        return ()
+    states = record.trust, *(row.trust for row in record.endorsements.values())
+    return tuple(sorted({root.certificate for trust in states for root in trust.roots}))
+
+
+async def keep_out(
+    context: ServerContext, network: ServerNetwork, federation: Federation | None
+) -> None:
+    """Excludes members from gossip, and closes idle connections to them. Runs on every server."""
+    applied = frozenset[str](), set[tuple[str, str]]()
+    while True:
+        record = context.membership.current
+        admission = PeerAdmission(record, context.config.identity)
+        removed, ended = record.roles.removed - {context.datacenter}, admission.ended_nodes()
+        if removed != applied[0]:
+            log.info("datacenters that are removed from the federation: %s", sorted(removed))
+        if (removed, ended) != applied:
+            await _exclude(network, context.datacenter, removed, ended)
+        network.connections.refuse(admission.refusal)
+        for name in removed - applied[0]:
+            network.connections.disconnect(name)
+            if federation is not None and federation.transport is not None:
+                federation.transport.retire(name)
+        applied = removed, ended
+        await context.membership.next_change(record)
+
+
+async def _exclude(
+    network: ServerNetwork, own: str, removed: frozenset[str], ended: set[tuple[str, str]]
+) -> None:
+    def is_out_of_wan(name: str) -> bool:
+        node, _, datacenter = name.rpartition(".")
+        return datacenter in removed or (datacenter, node.lower()) in ended
+
+    await network.gossip.lan.exclude(lambda name: (own, name.lower()) in ended)
+    if network.gossip.wan is not None:
+        await network.gossip.wan.exclude(is_out_of_wan)
