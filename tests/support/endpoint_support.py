@@ -114,7 +114,7 @@ class ServerInMemory:
         self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
-            gossip=SimpleNamespace(lan=None, wan=None),
+            gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
             router=Router("dc1", self.rng),
         )

@@ -93,6 +93,7 @@ class Cluster:
         assert server.wan
         assert self.first.wan
         await server.wan.join([host_port(self.first.wan.local().address)])
+        await until(lambda: f"{name}.{datacenter}" in self.first.network.gossip.servers())
         return server, got
 
     async def add_gateway(self) -> SniGateway:

@@ -149,6 +149,7 @@ class Server:
             self._direct,
             self.federation,
             self._member_event,
+            self._verified_event,
         )
         self.lan, self.wan = network.gossip.lan, network.gossip.wan
         self._bootstrapper = Bootstrapper(
@@ -157,6 +158,7 @@ class Server:
             self.raft,
             network.connections,
             network.gossip.lan_servers,
+            lambda: network.gossip.verified_lan.is_settled,
             self._scope,
             partial(lost_state.has_had_leader, self.context),
         )
@@ -261,7 +263,9 @@ class Server:
         )
 
     def _leader_routines(self) -> LeaderRoutines:
-        return LeaderRoutines(self.context, self.raft, self.lan, self.readiness, self.subsystems)
+        return LeaderRoutines(
+            self.context, self.raft, self.network.gossip, self.readiness, self.subsystems
+        )
 
     def _raft_node(self, fsm: RaftFsm, on_failure: Callable[[Exception], None] | None) -> RaftNode:
         config = self.config
@@ -289,13 +293,13 @@ class Server:
         )
 
     def _may_elect(self, address: str) -> bool:
-        """Returns False if gossip knows only servers at this address that must not lead."""
+        """Returns False if all known servers at this address must not lead."""
         servers = self.router.servers(self.config.identity.datacenter)
         candidates = [server for server in servers if host_port(server.address) == address]
         return not candidates or any(map(may_vote, candidates))
 
     async def _open_raft_stream(self, server_id: str, address: str, deadline: float) -> PushStream:
-        # Gossip knows the current address. Raft learns it only from a leader, and perhaps nobody can be
+        # The router has the verified address. Raft learns it only from a leader, and perhaps nobody can be
         # elected without this very server.
         datacenter = self.config.identity.datacenter
         known = next((s for s in self.router.servers(datacenter) if s.id == server_id), None)
@@ -329,6 +333,7 @@ class Server:
         _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("guards", partial(snapshot_at_first_use, self.store, self.raft))
         _ = self._scope.supervise("stall", partial(self.readiness.stall.run, self._stall_changed))
+        _ = self._scope.supervise("peers", partial(self.network.gossip.look_for_peers, self.raft))
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
             "removal", partial(keep_out, self.context, self.network, self.federation)
@@ -356,7 +361,7 @@ class Server:
         while True:
             saturation.measure()
             if self.readiness.has_caught_up():
-                measure_usage(self.context, self.lan.members())
+                measure_usage(self.context, self.network.gossip.verified_lan.members())
             self.raft.measure()
             self.metrics.gauge("consul.server.isLeader", int(self.is_leader))
             self.network.gossip.measure()
@@ -385,7 +390,6 @@ class Server:
     def _leadership_changed(self, is_leader: bool) -> None:
         self.metrics.gauge("consul.server.isLeader", int(is_leader))
         self.metrics.forget_gauges(_LEADER_GAUGES)
-        self.context.replicas.forget_reports()
         if self.federation is not None:
             self.federation.locator.set_leader(is_leader)
         self.leadership.changed(is_leader)
@@ -422,14 +426,14 @@ class Server:
             self.role_exchange.hints.members_changed(event)
             if is_wan:
                 self._wan_members_changed(event)
-            else:
-                self.leadership.members_changed(event)
-                if event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE) and any(
-                    map(server_of, event.members)
-                ):
-                    self._bootstrapper.server_joined()
         if self._on_member_event is not None:
             self._on_member_event(is_wan, event)
+
+    def _verified_event(self, event: MemberEvent) -> None:
+        self.leadership.members_changed(event)
+        is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
+        if is_alive and any(map(server_of, event.members)):
+            self._bootstrapper.server_joined()
 
     def _wan_members_changed(self, event: MemberEvent) -> None:
         identity = self.config.identity

@@ -53,7 +53,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         operator(context, server.raft, server.views, network),
         certificate_authority(context, server.tls),
         agent_ca(context, server.raft, network, server.tls),
-        enrolment(context, server.lan, network.router, server.tls),
+        enrolment(context, network.gossip, network.router, server.tls),
         virtual_ips(context),
         intention_migration(context, network.router),
         config_entries(context),

@@ -23,6 +23,9 @@ from proconsul.util.clock import Rng
 log = logging.getLogger("proconsul.router")
 
 AREA_LAN, AREA_WAN = "lan", "wan"
+AREA_HINTS = "hints"
+"""On a server: all that gossip claims. It gives a call somebody to dial in a datacenter of which no server is
+verified yet, and makes no datacenter known (ADR 39)."""
 
 REUSE_S_MIN = 120.0
 """A client uses the same server for at least this time, and up to half as long again."""
@@ -145,7 +148,7 @@ class Router:
         self.changes += 1
 
     def server_set(self, datacenter: str) -> ServerSet:
-        """Returns the capabilities of the servers that gossip knows there, in Raft or not."""
+        """Returns the capabilities of the servers that are known there, in Raft or not."""
         return ServerSet(datacenter, [server.replica for server in self.servers(datacenter)])
 
     def check_write(self, datacenter: str, request: object, via: ServerMeta | None = None) -> None:
@@ -196,6 +199,14 @@ class Router:
                 found.setdefault(server.node, server)
         return list(found.values())
 
+    def candidates(self, datacenter: str) -> list[ServerMeta]:
+        """Returns `servers`, followed by those that only gossip names. Decide nothing by the latter."""
+        found = {server.node: server for server in self.servers(datacenter)}
+        for servers in self._hinted_lists(datacenter):
+            for server in servers.all():
+                found.setdefault(server.node, server)
+        return list(found.values())
+
     def server_at(self, datacenter: str, address: tuple[str, int]) -> ServerMeta | None:
         """Returns the server with that RPC address."""
         for server in self.servers(datacenter):
@@ -205,11 +216,11 @@ class Router:
 
     def has_datacenter(self, datacenter: str) -> bool:
         """Returns True if any server of the datacenter is known."""
-        return bool(self._lists(datacenter))
+        return bool(self._known_lists(datacenter))
 
     def datacenters(self) -> list[str]:
         """Returns the names of all datacenters with a known server, sorted."""
-        return sorted({name for lists in self._areas.values() for name in lists})
+        return sorted({name for lists in self._known_areas() for name in lists})
 
     def datacenters_by_distance(self, round_trips_s: Mapping[str, list[float]]) -> list[str]:
         """Returns the datacenters, sorted by the median of the round-trip times that are known for each.
@@ -224,7 +235,7 @@ class Router:
 
     async def rebalance(self, ping: PingServer) -> None:
         """Shuffles every list."""
-        for lists in list(self._areas.values()):
+        for lists in self._known_areas():
             for servers in list(lists.values()):
                 await servers.rebalance(ping)
                 await asyncio.sleep(0)  # pings may fail without suspending
@@ -243,4 +254,14 @@ class Router:
             await self.rebalance(ping)
 
     def _lists(self, datacenter: str) -> list[ServerList]:
-        return [lists[datacenter] for lists in self._areas.values() if datacenter in lists]
+        return self._known_lists(datacenter) or self._hinted_lists(datacenter)
+
+    def _known_areas(self) -> list[dict[str, ServerList]]:
+        return [lists for area, lists in self._areas.items() if area != AREA_HINTS]
+
+    def _known_lists(self, datacenter: str) -> list[ServerList]:
+        return [lists[datacenter] for lists in self._known_areas() if datacenter in lists]
+
+    def _hinted_lists(self, datacenter: str) -> list[ServerList]:
+        lists = self._areas.get(AREA_HINTS, {})
+        return [lists[datacenter]] if datacenter in lists else []

@@ -56,10 +56,6 @@ class ServerIndex:
         """Returns True if a server of the datacenter is alive."""
         return ("alive", datacenter) in self._names
 
-    def has_staying(self, datacenter: str) -> bool:
-        """Returns True if the datacenter has a server that has not left."""
-        return ("staying", datacenter) in self._names
-
     def has_host(self, datacenter: str, host: str) -> bool:
         """Returns True if a server of the datacenter has this IP address, whatever its status is."""
         return ("host", datacenter, host) in self._names
@@ -71,8 +67,6 @@ def _keys_of(server: ServerMeta, kind: MemberEventKind) -> list[Hashable]:
         ("address", host_port(server.address)),
         ("host", server.datacenter, server.address[0]),
     ]
-    if kind is not MemberEventKind.LEAVE:
-        keys.append(("staying", server.datacenter))
     if kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE):
         keys.append(("alive", server.datacenter))
     return keys

@@ -25,8 +25,8 @@ from proconsul.util.throttle import Throttle
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
-    from proconsul.gossip.pool import GossipPool
     from proconsul.net.tls_config import TlsContexts
+    from proconsul.server.gossip import ServerGossip
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -165,11 +165,11 @@ class _Endpoints:
 
 
 def enrolment(
-    context: ServerContext, lan: GossipPool, router: Router, tls: TlsContexts | None
+    context: ServerContext, gossip: ServerGossip, router: Router, tls: TlsContexts | None
 ) -> Subsystem:
     """Returns the subsystem."""
     lock = asyncio.Lock()
-    handlers = _Endpoints(context, Sites(context, lan, router), tls, lock)
+    handlers = _Endpoints(context, Sites(context, gossip, router), tls, lock)
     claims = TokenClaims(context, lock)
     routines = {
         "invitation-reaping": partial(invitations.reap_forever, context),

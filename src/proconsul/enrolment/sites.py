@@ -17,8 +17,8 @@ from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
-    from proconsul.gossip.pool import GossipPool
     from proconsul.server.context import ServerContext
+    from proconsul.server.gossip import ServerGossip
 
 LOOKUP_S = 3.0
 _GONE = (MemberStatus.LEFT, MemberStatus.FAILED)
@@ -34,12 +34,13 @@ def primary_gateways(context: ServerContext) -> tuple[Address, ...]:
 class Sites:
     """Describes this datacenter, and asks the leaders of others."""
 
-    def __init__(self, context: ServerContext, lan: GossipPool, router: Router) -> None:
-        self._context, self._lan, self._router = context, lan, router
+    def __init__(self, context: ServerContext, gossip: ServerGossip, router: Router) -> None:
+        self._context, self._lan, self._router = context, gossip.lan, router
+        self._verified = gossip.verified_lan
 
     def local(self, node: str) -> Site:
         """Describes this datacenter, and the nodes that have the lower-case name `node`."""
-        members = self._lan.members()
+        members = self._verified.members()
         servers = [
             (member.address, server.address)
             for member in members

@@ -29,6 +29,7 @@ log = logging.getLogger("proconsul.server")
 PEER_QUERIES_MAX = 6
 PEER_QUERY_S = 5.0
 COMMIT_POLL_S = 0.01
+UNVERIFIED_S, UNVERIFIED_POLL_S = 12.0, 0.05
 
 
 async def bootstrap_alone(config: ServerConfig, raft: RaftNode, scope: TaskScope) -> None:
@@ -95,7 +96,8 @@ def first_configuration(servers: Sequence[ServerMeta], datacenter: str) -> list[
 class Bootstrapper:
     """Checks whenever a server joins whether the cluster can begin, and begins it once.
 
-    `servers()` are the servers in the LAN pool, this one included; None if there are too many.
+    `servers()` are the verified servers in the LAN pool, this one included; None if there are too many.
+    `is_settled()` is False while gossip names further ones.
     """
 
     def __init__(
@@ -105,13 +107,14 @@ class Bootstrapper:
         raft: RaftNode,
         pool: ConnectionPool,
         servers: Callable[[], list[ServerMeta] | None],
+        is_settled: Callable[[], bool],
         scope: TaskScope,
         has_had_leader: Callable[[], bool] = lambda: False,
     ) -> None:
         self._has_had_leader = has_had_leader
         self._identity, self._expect = identity, expect
         self._raft, self._pool, self._servers = raft, pool, servers
-        self._scope = scope
+        self._is_settled, self._scope = is_settled, scope
         self._looking: asyncio.Task[None] | None = None
         self.waiting = expect > 0
         """True as long as this server may have to begin a cluster."""
@@ -128,6 +131,7 @@ class Bootstrapper:
         if not self.waiting or self._raft.has_state:
             self.waiting = False
             return
+        await self._wait_for_unverified()
         datacenter, servers = self._identity.datacenter, self._servers()
         if servers is None:
             log.error(
@@ -158,6 +162,13 @@ class Bootstrapper:
                 await self._raft.bootstrap(first_configuration(servers, datacenter))
             except ConfigurationError:
                 log.info("Another server has begun the cluster already")
+
+    async def _wait_for_unverified(self) -> None:
+        """Such a server may belong to a cluster already. It may also be invented, so the wait is limited."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + UNVERIFIED_S
+        while not self._is_settled() and clock() < deadline:  # noqa: ASYNC110 - only before the first election
+            await asyncio.sleep(UNVERIFIED_POLL_S)
 
     async def _has_peers(self, server: ServerMeta) -> bool:
         """Returns True if a server belongs to a cluster. If it does not answer, it counts as new.

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from proconsul.cluster.pools import FLOOD_S, LanServer, flood_join, make_pool, missing
-from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
+from proconsul.cluster.router import AREA_HINTS, AREA_LAN, AREA_WAN, Router
 from proconsul.cluster.server_index import ServerIndex
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import ServerMeta
@@ -16,17 +17,24 @@ from proconsul.cluster.versions import build_beside, explain_no_vote, may_vote
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
+from proconsul.raft.node import RaftNode
 from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.methods.operator import SelfDescription
 from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.context import ServerContext
 from proconsul.server.tags import server_tags
+from proconsul.server.verification.members import VerifiedMembers
+from proconsul.server.verification.verifier import VerifiedServer, Verifier
+from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 
 LAN_SNAPSHOT, WAN_SNAPSHOT = "serf/local.snapshot", "serf/remote.snapshot"
 
+PEERS_S = 5.0
 _REST_PER_MEMBER_S = 0.0002
 """About ten times what the search for missing servers costs."""
 
@@ -34,7 +42,8 @@ _REST_PER_MEMBER_S = 0.0002
 class ServerGossip:
     """The pool of all agents of the datacenter, and the pool of the servers of all datacenters.
 
-    Keeps the router's list of servers up to date.
+    Any agent can forge what `lan`, `wan` and `wan_index` contain. Decisions follow `verified_lan`, `servers`
+    and the router (ADR 39).
     """
 
     def __init__(
@@ -44,11 +53,14 @@ class ServerGossip:
         router: Router,
         connections: ConnectionPool,
         wan_transport: Callable[[SocketTransport], GossipTransport],
+        verifier: Verifier,
         on_event: Callable[[bool, PoolEvent], None],
+        on_verified: Callable[[MemberEvent], None],
     ) -> None:
         """`own` is the event loop of the protocol.
 
-        `on_event(is_wan, event)` is called when the router knows of the event already.
+        `on_event(is_wan, event)` gets the events of both pools, and `on_verified` those of `verified_lan`.
+        The router knows of an event before they do.
         """
         config, metrics = context.config, context.metrics
         self._datacenter = context.datacenter
@@ -66,6 +78,10 @@ class ServerGossip:
             metrics=metrics,
             own=own,
         )
+        self.verified_lan = VerifiedMembers(
+            self.lan, verifier, lambda name: name == self._datacenter, self._verified_in_lan
+        )
+        self._verified_wan: VerifiedMembers | None = None
         self.wan: GossipPool | None = None
         """None if this datacenter is the only one."""
         if config.wan is not None:
@@ -81,8 +97,11 @@ class ServerGossip:
                 metrics=metrics,
                 own=own,
             )
+            self._verified_wan = VerifiedMembers(
+                self.wan, verifier, self._is_other_datacenter, partial(self._route, AREA_WAN)
+            )
         self._lan_changed = asyncio.Event()
-        self._context = context
+        self._context, self._on_verified = context, on_verified
 
     # -- life ------------------------------------------------------------------------------
 
@@ -96,6 +115,8 @@ class ServerGossip:
 
     async def shutdown(self) -> None:
         """Stops without leaving."""
+        for members in self._verified():
+            await members.aclose()
         for pool in (self.wan, self.lan):
             if pool is not None:
                 await pool.shutdown()
@@ -108,6 +129,52 @@ class ServerGossip:
 
     # -- servers ---------------------------------------------------------------------------
 
+    def describe(self, area: str) -> SelfDescription:
+        """Returns this server's own member of a pool, which no gossip changes. Raises `ProconsulError`."""
+        if (pool := self.wan if area == AREA_WAN else self.lan) is None:
+            raise ProconsulError("this server has no WAN pool: check ports.serf_wan")
+        own = pool.local()
+        is_leaving = own.status is not MemberStatus.ALIVE
+        return SelfDescription(own.name, *own.address, dict(own.tags), is_leaving)
+
+    def servers(self) -> dict[str, VerifiedServer]:
+        """Returns the servers of all datacenters that have not left, by `node.datacenter`.
+
+        Those of this datacenter have their LAN addresses.
+        """
+        return {
+            f"{server.meta.node}.{server.meta.datacenter}": server
+            for members in self._verified()
+            for server in members.servers()
+            if server.member.status is not MemberStatus.LEFT
+        }
+
+    async def look_for_peers(self, raft: RaftNode) -> None:
+        """Asks the peers of Raft that seem absent, since gossip may conceal them, until cancelled."""
+        while True:
+            await asyncio.sleep(PEERS_S)
+            alive = {server.meta.id for server in self.verified_lan.servers() if server.is_alive}
+            absent = [peer for peer in raft.configuration()[0].servers if peer.id not in alive]
+            await run_concurrently("peers", map(self.verified_lan.responds, absent))
+
+    def may_exist(self, datacenter: str) -> bool:
+        """Returns False for a datacenter that gossip must have invented. Only enrolment can show that."""
+        context = self._context
+        record = context.membership.current
+        return (
+            not context.config.agent_ca.enabled
+            or datacenter == context.config.identity.primary_datacenter
+            or self._router.has_datacenter(datacenter)
+            or context.store.federation.get(datacenter).value is not None
+            or any(row.datacenter == datacenter for row in record.machines.values())
+        )
+
+    def _verified(self) -> list[VerifiedMembers]:
+        return list(filter(None, (self.verified_lan, self._verified_wan)))
+
+    def _is_other_datacenter(self, name: str) -> bool:
+        return name != self._datacenter and name not in self._context.membership.roles.removed
+
     def lan_servers(self) -> list[ServerMeta] | None:
         """Returns the servers of this datacenter, alive or not; None if there are more than `SERVERS_MAX`."""
         names = self._lan_index.names()
@@ -118,7 +185,7 @@ class ServerGossip:
         return self._servers_named(self._lan_index.names_for((p.id, p.address) for p in peers))
 
     def _servers_named(self, names: list[str]) -> list[ServerMeta]:
-        members = filter(None, map(self.lan.member, names))
+        members = filter(None, map(self.verified_lan.member, names))
         return [server for _, server in servers_of(members)]
 
     # -- events ----------------------------------------------------------------------------
@@ -127,23 +194,44 @@ class ServerGossip:
         if self._context.is_stopping:
             return  # handlers start tasks, which a stopping server does not allow
         if isinstance(event, MemberEvent):
-            self._route(AREA_LAN, self._lan_index, event)
-            if any(map(server_of, event.members)):  # clients may join in thousands
-                self.look_for_missing()
+            self._note_hints(event, lambda name: name == self._datacenter)
+            self.verified_lan.hinted(event)
         self._on_event(False, event)
 
     def _wan_event(self, event: PoolEvent) -> None:
         if self._context.is_stopping:
             return
-        if isinstance(event, MemberEvent):
-            self._route(AREA_WAN, self.wan_index, event)
+        if isinstance(event, MemberEvent) and self._verified_wan is not None:
+            for member in event.members:
+                self.wan_index.changed(event.kind, member.name, server_of(member))
+            self._note_hints(event, self._is_other_datacenter)
+            self._verified_wan.hinted(event)
         self._on_event(True, event)
 
-    def _route(self, area: str, index: ServerIndex, event: MemberEvent) -> None:
+    def _note_hints(self, event: MemberEvent, admits: Callable[[str], bool]) -> None:
+        for server in filter(None, map(server_of, event.members)):
+            if event.kind is MemberEventKind.FAILED:
+                self._router.failed(
+                    server
+                )  # this changes only the order in which servers are tried
+            elif event.kind in (MemberEventKind.LEAVE, MemberEventKind.REAP):
+                self._router.remove_server(AREA_HINTS, server)
+            elif admits(server.datacenter) and self.may_exist(server.datacenter):
+                self._router.add_server(AREA_HINTS, server)
+
+    def _verified_in_lan(self, event: MemberEvent) -> None:
+        if self._context.is_stopping:
+            return
         for member in event.members:
-            server = server_of(member)
-            index.changed(event.kind, member.name, server)
-            if server is None:
+            self._lan_index.changed(event.kind, member.name, server_of(member))
+        self._route(AREA_LAN, event)
+        if any(map(server_of, event.members)):  # clients may join in thousands
+            self.look_for_missing()
+        self._on_verified(event)
+
+    def _route(self, area: str, event: MemberEvent) -> None:
+        for member in event.members:
+            if (server := server_of(member)) is None:
                 continue
             match event.kind:
                 case MemberEventKind.JOIN | MemberEventKind.UPDATE:
@@ -190,7 +278,7 @@ class ServerGossip:
     def _missing_in(self, wan: GossipPool) -> list[str]:
         """Returns the join addresses of the servers of this datacenter that are not alive in the WAN pool."""
         alive = {member.name for member in wan.members() if member.status is MemberStatus.ALIVE}
-        servers = list(filter(None, map(_lan_server, self.lan.members())))
+        servers = list(filter(None, map(_lan_server, self.verified_lan.members())))
         return missing(servers, alive, self._datacenter)
 
 

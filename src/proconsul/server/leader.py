@@ -12,12 +12,12 @@ from contextlib import contextmanager
 
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
-from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import TaskScope
 from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
+from proconsul.server.gossip import ServerGossip
 from proconsul.server.members import MemberReconciler
 from proconsul.server.readiness import Readiness
 from proconsul.server.subsystem import Subsystem
@@ -40,13 +40,13 @@ class LeaderRoutines:
         self,
         context: ServerContext,
         raft: RaftNode,
-        lan: GossipPool,
+        gossip: ServerGossip,
         readiness: Readiness,
         subsystems: Sequence[Subsystem],
     ) -> None:
-        self._context, self._raft, self._lan = context, raft, lan
+        self._context, self._raft, self._lan = context, raft, gossip.lan
         self._readiness, self._subsystems = readiness, subsystems
-        self.members = MemberReconciler(context, lan, raft, subsystems)
+        self.members = MemberReconciler(context, gossip.verified_lan, raft, subsystems)
         self.is_over = False
         """If True, tasks of this term that still run must not change `readiness`."""
 
@@ -153,7 +153,7 @@ class ServerLeadership:
             self._start_leader_routines()
 
     def members_changed(self, event: MemberEvent) -> None:
-        """Gossip calls this when members of the LAN pool joined, failed, left, or were reaped."""
+        """Is called when verified members of the LAN pool joined, failed, left, or were reaped."""
         if self.leader_routines is not None:
             for member in event.members:
                 self.leader_routines.members.changed(

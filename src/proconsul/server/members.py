@@ -1,4 +1,4 @@
-"""The leader keeps the catalog and Raft's configuration in step with the members of the LAN pool.
+"""The leader keeps the catalog and Raft's configuration in step with the verified members of the LAN pool.
 
 A member event is handled immediately. Every minute, all members are compared with the catalog. What has to be
 written for one member is decided in `reconcile`.
@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scheduler import checkpoint
@@ -22,6 +21,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.operator.admission import Replacements, admit
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.subsystem import Subsystem
+from proconsul.server.verification.members import VerifiedMembers
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import Spellings
@@ -37,7 +37,7 @@ class MemberReconciler:
     def __init__(
         self,
         context: ServerContext,
-        lan: GossipPool,
+        lan: VerifiedMembers,
         raft: RaftNode,
         subsystems: Sequence[Subsystem],
     ) -> None:
@@ -85,13 +85,10 @@ class MemberReconciler:
             await self._guarded(self._reconcile, member, False)
         if not reap:
             return
-        for node in reconcile.reaped_nodes(context.store, self._is_member):
+        for node in reconcile.reaped_nodes(context.store, self._lan.may_exist):
             # It may have returned meanwhile.
-            if node != context.config.identity.node_name and not self._is_member(node):
+            if node != context.config.identity.node_name and not self._lan.may_exist(node):
                 await self._guarded(self._reaped, node)
-
-    def _is_member(self, name: str) -> bool:
-        return self._lan.member(name) is not None
 
     def _is_renamed(self, name: str) -> bool:
         namesakes = filter(None, map(self._lan.member, self._spellings.of(name)))
@@ -192,9 +189,8 @@ class MemberReconciler:
         if member.name == self._context.config.identity.node_name:
             log.warning("deregistering self should be done by follower: name=%s", member.name)
             return
-        meta = server_of(member)
-        if meta is not None:
-            await self._raft_members.gone(meta.id)
+        # A server that died before this one could verify it appears as a client.
+        await self._raft_members.gone(member.tags.get("id", ""))
         await self._deregister(member.name, reason)
 
     async def _reaped(self, node: str) -> None:
@@ -206,6 +202,9 @@ class MemberReconciler:
 
     async def _deregister(self, node: str, reason: str) -> None:
         context = self._context
+        current = self._lan.member(node)
+        if current is not None and current.status is MemberStatus.ALIVE and server_of(current):
+            return
         request = reconcile.gone(node, context.store, context.datacenter)
         if request is not None and not self._is_renamed(node):
             log.info("deregistering member: member=%s reason=%s", node, reason)

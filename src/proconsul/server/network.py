@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from proconsul.cluster.router import Router
+from proconsul.gossip.core.serf import MemberEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.net.stream import PushStream
@@ -15,6 +16,7 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
+from proconsul.server.verification.verifier import Verifier
 
 PING_S = 5.0
 
@@ -25,6 +27,9 @@ class WanTunnel(Protocol):
     @property
     def dialer(self) -> Dialer:
         """Opens the connections of all calls, also within this datacenter."""
+
+    def probe_dialer(self) -> Dialer:
+        """Returns a dialer with the same routes, whose failures do not count against them."""
 
     def wan_transport(self, plain: SocketTransport) -> GossipTransport:
         """Returns the transport of the WAN pool, which takes ownership of `plain`."""
@@ -50,8 +55,12 @@ class ServerNetwork:
         direct: Dialer,
         tunnel: WanTunnel | None,
         on_member_event: Callable[[bool, PoolEvent], None],
+        on_verified: Callable[[MemberEvent], None],
     ) -> None:
-        """`own` is the event loop of gossip. `on_member_event(is_wan, event)` sees its events."""
+        """`own` is the event loop of gossip. `on_member_event(is_wan, event)` sees its events.
+
+        `on_verified` sees the changes of the verified members of this datacenter.
+        """
         self.router = router
         self.dialer: Dialer = tunnel.dialer if tunnel else direct
         """Opens the connections of all calls."""
@@ -68,7 +77,9 @@ class ServerNetwork:
             router,
             self.connections,
             tunnel.wan_transport if tunnel else lambda plain: plain,
+            Verifier(context.config, tunnel.probe_dialer() if tunnel else direct),
             on_member_event,
+            on_verified,
         )
 
     async def start(self, scope: TaskScope) -> None:

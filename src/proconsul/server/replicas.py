@@ -8,7 +8,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import THIS_BUILD, proconsul_release
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
@@ -27,7 +27,7 @@ _REPLICATED = frozenset({
 
 
 class ReplicaTracker:
-    """Combines Raft's configuration with gossip, and with the servers' own responses."""
+    """Combines Raft's configuration with the capabilities that the servers have confirmed (ADR 39)."""
 
     def __init__(
         self,
@@ -41,8 +41,6 @@ class ReplicaTracker:
         self._router, self._servers_for = router, servers_for
         self.joining: ServerMeta | None = None
         """A server that is just being added to Raft."""
-        self._reported: dict[str, Capability] = {}
-        """By ID: the capabilities that each server last reported to this leader."""
 
     def current(self) -> ServerSet:
         """Returns all servers that get the log, including failed ones and those without a vote."""
@@ -59,10 +57,6 @@ class ReplicaTracker:
         if server is None:
             name = f"the server {peer.id} at {peer.address}"
             return Replica(name, oldest_reader(self._store.tables), is_assumed=True)
-        if server.announced is not None and peer.id in self._reported:
-            return Replica(
-                server.node, proconsul_release(server.announced & self._reported[peer.id])
-            )
         return server.replica
 
     def check_command(self, type_: MessageType, request: object) -> Capability | None:
@@ -90,12 +84,3 @@ class ReplicaTracker:
             if name != self._identity.datacenter:
                 servers = self._router.servers(name)
                 yield ServerSet(name, [server.replica for server in servers if server.is_proconsul])
-
-    def note_report(self, server_id: str, tag: str) -> None:
-        """Limits a server to the capabilities that it reports over RPC, since any agent can forge gossip."""
-        if self._raft.is_leader:
-            self._reported[server_id] = Capability.from_tag(tag) or Capability.NONE
-
-    def forget_reports(self) -> None:
-        """Call this when leadership changes, because only a leader keeps the reports current."""
-        self._reported.clear()

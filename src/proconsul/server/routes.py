@@ -32,7 +32,7 @@ class ServerRoutes:
         scope: TaskScope,
     ) -> None:
         self._context, self._raft, self._readiness = context, raft, readiness
-        self._router, self._gossip = network.router, network.gossip
+        self._router = network.router
         self.send = network.connections.rpc
         self.is_leaving = False
         self.outages = Outages(
@@ -101,9 +101,7 @@ class ServerRoutes:
                 self._router.failed(server)
 
     def knows_datacenter(self, datacenter: str) -> bool:
-        return self._router.has_datacenter(datacenter) or self._gossip.wan_index.has_staying(
-            datacenter
-        )
+        return bool(self._router.servers(datacenter))
 
     def _answers_again(self, datacenter: str) -> None:
         """Lets replication continue immediately when the primary answers again."""

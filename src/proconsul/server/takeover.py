@@ -119,7 +119,7 @@ class Takeover:
         identity = self._config.identity
         others = {
             host_port(server.address): server
-            for member, server in servers_of(self._network.gossip.lan.members())
+            for member, server in servers_of(self._network.gossip.verified_lan.members())
             if member.status is MemberStatus.ALIVE and server.id != identity.node_id
         }
         follows = {at: await self._call(server, "Leader", str) for at, server in others.items()}

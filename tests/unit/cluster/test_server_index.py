@@ -13,15 +13,8 @@ def test_the_responses_follow_the_life_of_a_server() -> None:
     index, responses = ServerIndex(), []
     for kind in (Kind.JOIN, Kind.FAILED, Kind.LEAVE, Kind.REAP):
         index.changed(kind, "s1", SERVER)
-        responses.append(
-            (index.has_alive("dc2"), index.has_staying("dc2"), index.has_host("dc2", "10.0.0.1"))
-        )
-    assert responses == [
-        (True, True, True),
-        (False, True, True),
-        (False, False, True),
-        (False, False, False),
-    ]
+        responses.append((index.has_alive("dc2"), index.has_host("dc2", "10.0.0.1")))
+    assert responses == [(True, True), (False, True), (False, True), (False, False)]
 
 
 def test_a_server_is_found_by_id_or_address_until_it_becomes_a_client() -> None:

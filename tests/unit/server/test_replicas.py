@@ -70,13 +70,6 @@ def test_unknown_capabilities_of_a_newer_server_are_ignored() -> None:
     assert Leader(OLDER | {"caps": "f" * 100}).check() == Capability.HOST_REWRITE_OPT_OUT
 
 
-def test_a_tag_does_not_count_if_the_server_itself_reports_less() -> None:
-    leader = Leader(CURRENT)
-    leader.replicas.note_report("s2", "")
-    with pytest.raises(ProconsulError, match="upgrade the server s2"):
-        leader.check()
-
-
 def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
     leader, command = Leader(None), encode_command(MessageType.CONFIG_ENTRY, WRITE)
     assert leader.fsm.apply(1, encode_guard(Capability.HOST_REWRITE_OPT_OUT, command)) is True

@@ -167,7 +167,7 @@ class CertificateRenewer:
                 return await self._call_servers(method, request)
         except (ProconsulError, TimeoutError):
             own = self._node
-            known = [server.destination for server in self._router.servers(self._datacenter)]
+            known = [server.destination for server in self._router.candidates(self._datacenter)]
             if not (others := [server for server in known if server.node != own]):
                 raise
         to, deadline = self._rng.choice(others), asyncio.get_running_loop().time() + CALL_S

@@ -109,7 +109,7 @@ class MembershipExchange:
         identity, leader = self._context.config.identity, self._routes.leader()
         local = {
             server.destination
-            for server in self._router.servers(identity.datacenter)
+            for server in self._router.candidates(identity.datacenter)
             if server.has(Capability.MEMBERSHIP) and server.node != identity.node_name
         }
         if leader in local:

@@ -30,6 +30,7 @@ from proconsul.federation.status.status_report import FederationStatus, Replicat
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.gateway_federation import Federation
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
@@ -135,7 +136,7 @@ class StatusReporter:
     def _vantage(self, *, is_quiet: bool = False) -> Vantage:
         context, federation = self._context, self._federation
         identity, replicator = context.config.identity, self._replicators()["federation-states"]
-        dialer = federation.dialer.for_probes() if federation and is_quiet else self._network.dialer
+        dialer = federation.probe_dialer() if federation and is_quiet else self._network.dialer
         return Vantage(
             node=identity.node_name,
             datacenter=identity.datacenter,
@@ -162,20 +163,31 @@ class StatusReporter:
         )
 
     def _servers(self) -> Iterator[WanServer]:
-        """Yields the servers of all datacenters, those of this one with their addresses in the LAN."""
-        lan, wan = self._network.gossip.lan, self._network.gossip.wan
-        for member in (*lan.members(), *(wan.members() if wan is not None else ())):
+        """Yields the servers of all datacenters, those of this one with their addresses in the LAN.
+
+        Unverified servers and the statuses in gossip are included, because the report diagnoses them.
+        """
+        gossip = self._network.gossip
+        verified = gossip.servers()
+        found = {name: (server.meta, server.member.status) for name, server in verified.items()}
+        for member in (*gossip.lan.members(), *(gossip.wan.members() if gossip.wan else ())):
             meta = server_of(member)
             if meta and (meta.datacenter == self._context.datacenter) == (meta.name == meta.node):
-                status, reports = member.status.name.lower(), meta.has(Capability.REPORTS)
-                yield WanServer(
-                    meta.node,
-                    meta.datacenter,
-                    meta.address,
-                    status,
-                    reports,
-                    meta.has(Capability.MEMBERSHIP),
-                )
+                name = f"{meta.node}.{meta.datacenter}"
+                if name in verified and member.status is MemberStatus.FAILED:
+                    found[name] = verified[name].meta, member.status
+                elif gossip.may_exist(meta.datacenter):
+                    found.setdefault(name, (meta, member.status))
+        for meta, status in found.values():
+            reports = meta.has(Capability.REPORTS)
+            yield WanServer(
+                meta.node,
+                meta.datacenter,
+                meta.address,
+                str(status),
+                reports,
+                meta.has(Capability.MEMBERSHIP),
+            )
 
     async def _replication_problems(self, token: str) -> list[ReplicationProblem] | None:
         """Returns None in the primary, and if the leader runs Consul and cannot report."""

@@ -77,6 +77,10 @@ class Federation:
         self._was_normal = False
         self._greeter = Greeter(self._join)
 
+    def probe_dialer(self) -> FederationDialer:
+        """Returns a dialer that changes no metrics and no order of gateways."""
+        return self.dialer.for_probes()
+
     def wan_transport(self, plain: SocketTransport) -> WanTransport:
         """Returns the transport of the WAN pool. It uses `plain` within this datacenter."""
         context, home = self._context, EventLoop()

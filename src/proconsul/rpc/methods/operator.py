@@ -12,6 +12,23 @@ from proconsul.domain.operator import types as op
 from proconsul.rpc.table import Empty, Method, Owner, Routing, write
 
 
+class RaftStatsRequest(GoStruct, frozen=True, gc=False):
+    """Consul's request is empty. It ignores our field, whereas it would log an unknown method."""
+
+    describe: str | UnsetType = UNSET
+    """The gossip pool for `RaftStats.description`: `lan` or `wan`."""
+
+
+class SelfDescription(GoStruct, frozen=True):
+    """A server's name, gossip address and tags in one pool, from the server itself (ADR 39)."""
+
+    name: str
+    host: str
+    port: int
+    tags: dict[str, str]
+    is_leaving: bool = False
+
+
 class RaftStats(GoStruct, frozen=True, gc=False):
     """The response of `Status.RaftStats` (autopilot.ServerStats): how far this server's log is."""
 
@@ -20,6 +37,7 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     last_index: int = 0
     capabilities: str | UnsetType = UNSET
     """Our own field, in the form of the Serf tag."""
+    description: SelfDescription | UnsetType = UNSET
 
 
 # fmt: off
@@ -28,7 +46,8 @@ STATUS_PING = Method("Status.Ping", Empty | None, Empty, Routing.HERE, is_rate_l
 STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, Routing.DATACENTER, is_rate_limited=False)
 STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, Routing.DATACENTER,
     is_rate_limited=False)
-STATUS_RAFT_STATS = Method("Status.RaftStats", Empty | None, RaftStats, Routing.HERE, is_rate_limited=False)
+STATUS_RAFT_STATS = Method("Status.RaftStats", RaftStatsRequest | None, RaftStats, Routing.HERE,
+    is_rate_limited=False)
 STATUS_CLOCK = Method("Status.Clock", o.DCSpecificRequest, f.ServerClock, Routing.DATACENTER,
     is_rate_limited=False)
 STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, Routing.HERE, is_rate_limited=False)

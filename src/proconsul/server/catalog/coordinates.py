@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
@@ -36,8 +36,10 @@ SEGMENTS_MAX = SEGMENT_CHARS_MAX = 64
 class Coordinates:
     """The network coordinates of the LAN. Updates are collected and committed in batches."""
 
-    def __init__(self, context: ServerContext, wan: GossipPool | None) -> None:
-        self._context, self._wan = context, wan
+    def __init__(
+        self, context: ServerContext, wan: GossipPool | None, datacenters: Callable[[], list[str]]
+    ) -> None:
+        self._context, self._wan, self._datacenters = context, wan, datacenters
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
         self._scanner = Scanner(context)
@@ -87,7 +89,8 @@ class Coordinates:
 
     async def list_datacenters(self, _request: Empty | None, _call: Call) -> list[co.DatacenterMap]:
         """Returns the servers of all datacenters, or an empty list without a WAN pool."""
-        return [] if self._wan is None else wan_maps(self._wan)
+        maps, known = wan_maps(self._wan) if self._wan else [], set(self._datacenters())
+        return [row for row in maps if row.datacenter in known]
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer

@@ -296,7 +296,7 @@ def catalog(
     context: ServerContext, wan: GossipPool | None, datacenters: Callable[[], list[str]]
 ) -> Subsystem:
     """All of `Catalog`, `Health`, `Coordinate`, and the dumps of `Internal`."""
-    coordinates = Coordinates(context, wan)
+    coordinates = Coordinates(context, wan, datacenters)
     endpoints = [
         *Catalog(context, datacenters).endpoints(),
         *HealthEndpoints(context).endpoints(),

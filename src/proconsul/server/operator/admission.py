@@ -14,14 +14,13 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
-from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.catalog.reconcile import live_owner
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.server.subsystem import Subsystem
+from proconsul.server.verification.members import VerifiedMembers
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.state.tables import GUARDED_COMMANDS
@@ -87,7 +86,7 @@ class Replacements:
     it as new, and it installs a snapshot.
     """
 
-    def __init__(self, context: ServerContext, raft: RaftNode, lan: GossipPool) -> None:
+    def __init__(self, context: ServerContext, raft: RaftNode, lan: VerifiedMembers) -> None:
         self._context, self._raft, self._lan = context, raft, lan
         self._ours: dict[str, str] = {}
         """The names of the servers in Raft that last ran proconsul, by ID."""
@@ -109,7 +108,8 @@ class Replacements:
 
     async def _remove(self, server: ServerMeta) -> None:
         others = [peer for peer in voters(self._raft.configuration()[0]) if peer.id != server.id]
-        alive = [peer for peer in others if live_owner(peer.id, self._lan.members())]
+        ids = {row.meta.id for row in self._lan.servers() if row.is_alive}
+        alive = [peer for peer in others if peer.id in ids]
         problem = f"Consul replaced {server.name} without `leave`, and may lack a part of the state"
         if 2 * len(alive) <= len(others):
             raise ProconsulError(f"{problem}. The quorum needs it: start the failed servers")

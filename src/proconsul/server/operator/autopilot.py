@@ -151,7 +151,6 @@ class Autopilot:
         async def ask(meta: ServerMeta) -> None:
             try:
                 found[meta.id] = await self._stats(meta, deadline)
-                self._context.replicas.note_report(meta.id, found[meta.id].capabilities or "")
             except (ProconsulError, TimeoutError) as error:
                 level = logging.WARNING if self._context.is_leader else logging.DEBUG
                 log.log(level, "error getting server health from %s: %s", meta.name, error)
@@ -170,11 +169,8 @@ class Autopilot:
         return decode(response, RaftStats)
 
     def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
-        """Returns the servers in the LAN pool that have not left, by ID; only those with `ids`, if given.
-
-        Gossip may name thousands of servers that are not in Raft.
-        """
-        members = self._gossip.lan.members()
+        """Returns the verified servers that have not left, by ID; only those with `ids`, if given."""
+        members = self._gossip.verified_lan.members()
         if ids is not None:
             wanted = {server_id.lower() for server_id in ids}
             members = [member for member in members if member.tags.get("id", "").lower() in wanted]
@@ -252,6 +248,8 @@ class Autopilot:
         for member in failed:
             await self._force_leave(member)
         for peer in stale:
+            if await self._gossip.verified_lan.responds(peer):
+                continue
             log.info("Attempting removal of stale server: id=%s address=%s", peer.id, peer.address)
             await self._raft.remove_server(peer.id, self._deadline())
 
@@ -268,9 +266,11 @@ class Autopilot:
     def _stale(self, peers: tuple[RaftPeer, ...]) -> list[RaftPeer]:
         """Returns the servers that gossip has not known for `ROUND_S` seconds.
 
-        If all servers restart together, one of them may lead before it has found the others.
+        If all servers restart together, one of them may lead before it has found the others. A server that
+        gossips but cannot be verified, perhaps because its certificate has expired, is kept too.
         """
-        known = list(filter(None, map(server_of, self._gossip.lan.members())))
+        hints = [row for row in self._gossip.lan.members() if row.status is MemberStatus.ALIVE]
+        known = list(filter(None, map(server_of, hints + self._gossip.verified_lan.members())))
         ids, addresses = {meta.id for meta in known}, {host_port(meta.address) for meta in known}
         unknown = [peer for peer in peers if peer.id not in ids and peer.address not in addresses]
         now = asyncio.get_running_loop().time()

@@ -156,7 +156,7 @@ def operator(
         Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
         Endpoint(methods.OPERATOR_AUTOPILOT_STATE, Cost.POINT, operator.state),
         Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
-        *StatusEndpoints(views).endpoints(),
+        *StatusEndpoints(views, gossip.describe).endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]

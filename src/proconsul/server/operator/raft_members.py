@@ -1,4 +1,4 @@
-"""Adds servers to Raft's configuration and removes them, following the LAN pool.
+"""Adds servers to Raft's configuration and removes them, following the verified members of the LAN pool.
 
 This is `joinConsulServer` and its siblings in agent/consul/leader.go. `autopilot` decides about votes and
 dead servers.
@@ -12,10 +12,10 @@ import logging
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.gossip.core.serf import Member
-from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
+from proconsul.server.verification.members import VerifiedMembers
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.server")
@@ -28,7 +28,7 @@ PLACEHOLDER_PORT = 8300
 class RaftMembers:
     """Keeps Raft's configuration in step with the LAN pool."""
 
-    def __init__(self, config: ServerConfig, raft: RaftNode, lan: GossipPool) -> None:
+    def __init__(self, config: ServerConfig, raft: RaftNode, lan: VerifiedMembers) -> None:
         self._config, self._raft, self._lan = config, raft, lan
 
     def _deadline(self) -> float:
@@ -55,6 +55,8 @@ class RaftMembers:
                     if not await self._move(known.id, current, taken) and other is not None:
                         displaced.append(other)
                     continue
+                if await self._lan.responds(known):
+                    return  # `meta` is the former owner of the address
                 await self._raft.remove_server(known.id, self._deadline())
                 log.info("removed server with duplicate address: id=%s", known.id)
         # For a known server, this changes only the address. It keeps its vote, so the quorum stays the same.
@@ -94,7 +96,7 @@ class RaftMembers:
         return host_port(self._config.addresses.rpc_advertise if is_self else meta.address)
 
     def _alive(self, server_id: str) -> ServerMeta | None:
-        owner = reconcile.live_owner(server_id, self._lan.members())
+        owner = reconcile.live_owner(server_id, filter(server_of, self._lan.members()))
         return server_of(owner) if owner is not None else None
 
     async def _move(self, server_id: str, address: str | None, taken: set[str]) -> bool:
@@ -102,7 +104,7 @@ class RaftMembers:
 
         Raft allows each address once, so two servers cannot simply swap addresses. Until the new address is
         known and free, the server's ID takes its place. The server keeps its vote, and is dialled at the
-        address that gossip knows.
+        address that it has confirmed.
         """
         is_free = address is not None and address not in taken
         if address is None or not is_free:
@@ -114,11 +116,14 @@ class RaftMembers:
     async def gone(self, server_id: str) -> None:
         """Removes a server from Raft's configuration, if it is there.
 
-        Keeps this server itself, and servers that are alive under a new name.
+        Keeps this server itself, servers that are alive under a new name, and those that still respond.
         """
         if server_id == self._config.identity.node_id:
             return
-        is_known = any(known.id == server_id for known in self._raft.configuration()[0].servers)
-        if is_known and reconcile.live_owner(server_id, self._lan.members()) is None:
+        peers = self._raft.configuration()[0].servers
+        peer = next((known for known in peers if known.id == server_id), None)
+        if peer is None or self._alive(server_id) or await self._lan.responds(peer):
+            return
+        if not self._alive(server_id):  # it may have appeared at another address meanwhile
             log.info("removing server by ID: id=%s", server_id)
             await self._raft.remove_server(server_id, self._deadline())

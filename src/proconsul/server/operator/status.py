@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from msgspec.structs import replace
+
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain import options as o
@@ -11,7 +13,7 @@ from proconsul.domain.operator import types as op
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
 from proconsul.rpc import methods
-from proconsul.rpc.methods.operator import RaftStats
+from proconsul.rpc.methods.operator import RaftStats, RaftStatsRequest, SelfDescription
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.util.address import host_port
 from proconsul.wire.raft import RaftPeer, Suffrage
@@ -43,7 +45,7 @@ class RaftViews:
         return leader[1] if leader is not None else ""
 
     def peers(self) -> op.RaftConfigurationResponse:
-        """Returns Raft's configuration. The names of the servers come from gossip."""
+        """Returns Raft's configuration. A server has its name once it is verified."""
         configuration, index = self._raft.configuration()
         leader = self.leader_address()
         members = self._servers_for(configuration.servers)
@@ -82,8 +84,8 @@ class RaftViews:
 class StatusEndpoints:
     """Every server answers these calls itself."""
 
-    def __init__(self, views: RaftViews) -> None:
-        self._views = views
+    def __init__(self, views: RaftViews, describe: Callable[[str], SelfDescription]) -> None:
+        self._views, self._describe = views, describe
 
     async def ping(self, _request: Empty | None, _call: Call) -> Empty:
         return Empty()
@@ -94,8 +96,11 @@ class StatusEndpoints:
     async def peers(self, _request: o.DCSpecificRequest, _call: Call) -> list[str]:
         return self._views.addresses()
 
-    async def raft_stats(self, _request: Empty | None, _call: Call) -> RaftStats:
-        return self._views.log_position()
+    async def raft_stats(self, request: RaftStatsRequest | None, _call: Call) -> RaftStats:
+        stats = self._views.log_position()
+        if request is not None and request.describe:
+            return replace(stats, description=self._describe(request.describe))
+        return stats
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Status`."""

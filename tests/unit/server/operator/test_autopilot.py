@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -54,6 +54,9 @@ class _Cluster:
         """By node name; a server without one is silent."""
         self.metrics, self.datacenter, self.wan = Metrics(), "dc1", None
         self.lan = SimpleNamespace(members=lambda: self.members, force_leave=self._force)
+        self.verified_lan = SimpleNamespace(
+            members=self.lan.members, responds=AsyncMock(return_value=False)
+        )
         self.store = SimpleNamespace(autopilot=lambda: SimpleNamespace(value=self.settings))
         self.views = SimpleNamespace(
             log_position=lambda: RaftStats("0", 7, 1000), leader_address=lambda: peers[0].address

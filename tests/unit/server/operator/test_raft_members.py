@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec import structs
@@ -41,7 +42,7 @@ class _Server:
         self.done: list[tuple[str, str]] = []
         self.peers = peers
         self.error: Exception | None = None
-        self.lan = SimpleNamespace(members=lambda: members, force_leave=self._record("force_leave"))
+        self.lan = SimpleNamespace(members=lambda: members, responds=AsyncMock(return_value=False))
         self.wan = None
         self.store = SimpleNamespace(autopilot=lambda: SimpleNamespace(value=self.autopilot_config))
         self.raft = SimpleNamespace(
@@ -50,9 +51,6 @@ class _Server:
             add_nonvoter=self._change("add"),
             add_voter=self._change("promote"),
         )
-
-    def _record(self, what: str) -> Any:
-        return lambda name, **_: self.done.append((what, name))
 
     def _change(self, what: str) -> Any:
         async def change(server_id: str, address: Any = "", *_: Any) -> int:

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.cluster.role_hints import FETCH_S
-from proconsul.cluster.server_members import servers_of
+from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
@@ -64,13 +64,18 @@ class Planner:
         will_copy = config.acl.enabled and request.target != self._identity.datacenter
         statuses = (loop.status for loop in self._replicators.values() if loop.status.running)
         agent_ca = self._context.store.metadata.get(AGENT_CA).value
+        agents = self._gossip.verified_lan.members()
+        if (
+            config.agent_ca.enabled
+        ):  # Consul cannot enrol, so such a client would be an invented one
+            agents = list(filter(server_of, agents))
         return ServerFacts(
             self._identity.primary_datacenter,
             config.acl.enabled,
             config.connect.enabled,
             config.acl.enable_token_replication,
             await _token_problem(self._context, request.target) if will_copy else "",
-            tuple(consul_agents(self._gossip.lan.members())[:NAMES_MAX]),
+            tuple(consul_agents(agents)[:NAMES_MAX]),
             self.replicated(),
             next((status.last_error for status in statuses if status.last_error), ""),
             can_store=self._context.raft_servers().has(Capability.RECORDS),
@@ -86,17 +91,13 @@ class Planner:
 
     async def plan(self, request: PromoteRequest) -> PromotionPlan:
         """Returns what the promotion would do. It changes nothing, but learns of other promotions."""
-        members = (self._gossip.wan or self._gossip.lan).members()
         removed = self._context.membership.refresh().roles.removed
-        members = [
-            m
-            for m in members
-            if m.status is not MemberStatus.LEFT and m.tags.get("dc") not in removed
-        ]
+        servers = [s for s in self._gossip.servers().values() if s.meta.datacenter not in removed]
+        members = [server.member for server in servers]
         alive = [
-            server.destination
-            for member, server in servers_of(members)
-            if member.status is MemberStatus.ALIVE and server.has(Capability.ROLE_EXCHANGE)
+            server.meta.destination
+            for server in servers
+            if server.is_alive and server.meta.has(Capability.ROLE_EXCHANGE)
         ]
         results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
         responses = dict(zip(alive, results, strict=True))
@@ -122,9 +123,9 @@ class Planner:
         self, to: Destination, request: PromoteRequest
     ) -> ServerFacts | RemoteError | None:
         """Returns a server's facts, the error with which it responded, or None if it did not."""
-        if to.datacenter == self._identity.datacenter:  # gossip gave us its WAN address
-            to = next((s for s in self._routes.servers(to.datacenter) if s.node == to.node), to)
-        elif self._routes.is_local_token(request.token):
+        if to.datacenter != self._identity.datacenter and self._routes.is_local_token(
+            request.token
+        ):
             request = replace(request, token="")
         try:
             await self._exchange.fetch(to)
@@ -176,9 +177,10 @@ class Planner:
         inspected = {
             (to.datacenter, to.node) for to, facts in responses.items() if facts is not None
         }
-        for _, meta in servers_of(members):
+        for meta in filter(None, map(server_of, members)):
             if meta.datacenter in responding and (meta.datacenter, meta.node) not in inspected:
-                yield f"{meta.name} does not respond, so its settings were not checked", False
+                name = f"{meta.node}.{meta.datacenter}"
+                yield f"{name} does not respond, so its settings were not checked", False
         known = {primary, *(member.tags.get("dc", "") for member in members)}
         known |= {state.datacenter for state in self._context.store.federation.all().value}
         for name in sorted(known - responding - {target} - self._context.membership.roles.removed):

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.invitations import OPEN
@@ -21,7 +20,6 @@ from proconsul.enrolment.invitations import invitations_to, summarize
 from proconsul.enrolment.tokens import reconcile, stored_rows
 from proconsul.federation.primary.removal.enforcement import purge, purge_forever
 from proconsul.federation.primary.removal.exposures import exposures
-from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
@@ -86,10 +84,7 @@ class _Removals:
             return Removal("a local token is not valid in other datacenters: use a global one")
         facts = await self._ask_others(target, methods.FEDERATION_INSPECT, inspection)
         servers = self._servers()
-        consul = {
-            name for name, server in servers.items() if not server.has(Capability.ROLE_EXCHANGE)
-        }
-        if consul := consul.union(*(found.consul_agents for found in facts.values())):
+        if consul := [name for name, server in servers.items() if self._prevents(server, target)]:
             return Removal(
                 f"HashiCorp Consul cannot follow a removal, and runs on {_listed(consul)}. Replace it, or"
                 f" stop the servers of {target}, run `proconsul force-leave -prune NODE.{target}` for"
@@ -133,13 +128,17 @@ class _Removals:
 
     def _servers(self) -> dict[str, ServerMeta]:
         """Returns the servers that have not left, by WAN name. Our own have their LAN addresses."""
-        pools = filter(None, (self._gossip.wan, self._gossip.lan))
-        return {
-            f"{server.node}.{server.datacenter}": server
-            for pool in pools
-            for member, server in servers_of(pool.members())
-            if member.status is not MemberStatus.LEFT
-        }
+        return {name: server.meta for name, server in self._gossip.servers().items()}
+
+    def _prevents(self, server: ServerMeta, target: str) -> bool:
+        """Returns True for a server of Consul that would let the target in. The target itself has no say.
+
+        Under the managed CA, the target's signer could certify such a server for a third datacenter.
+        """
+        if server.has(Capability.ROLE_EXCHANGE) or server.datacenter == target:
+            return False
+        context = self._context
+        return server.datacenter == context.datacenter or not context.config.agent_ca.enabled
 
     def _datacenters(self) -> set[str]:
         states = {state.datacenter for state in self._context.store.federation.all().value}

@@ -171,7 +171,7 @@ class Recorder:
                     yield track, not row.is_critical
 
     def _is_alive(self, server: ServerMeta) -> bool:
-        member = self._network.gossip.lan.member(server.name)
+        member = self._network.gossip.verified_lan.member(server.name)
         return member is not None and member.status.name == "ALIVE"
 
     async def _probe_link(self, name: str) -> None:

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
+from proconsul.cluster.server_members import server_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan, ServerFacts
 from proconsul.domain.federation.roles import Promotion, Roles
@@ -16,6 +17,7 @@ from proconsul.federation.primary.promotion.plan import Planner
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.dialer import Destination
 from proconsul.server.replication.replicator import ReplicationStatus
+from proconsul.server.verification.verifier import VerifiedServer
 from proconsul.util.errors import RemoteError
 from tests.support.endpoint_support import ServerInMemory
 
@@ -38,19 +40,25 @@ class Servers:
             identity=Identity("a", "i", here, primary),
             connect=replace(context.config.connect, enabled=False),
         )
-        self.planner = Planner(context, SimpleNamespace(wan=self), self, self, self.replicators)
+        self.planner = Planner(
+            context, SimpleNamespace(servers=self.verified), self, self, self.replicators
+        )
 
     async def plan(self, target: str = "dc2", *, force: bool = False) -> PromotionPlan:
         return await self.planner.plan(PromoteRequest(target=target, force=force, token="local"))
 
-    def members(self) -> list[Member]:
-        return [
-            Member(name, WAN, {**TAGS, "dc": name[2:]}, status)
+    def verified(self) -> dict[str, VerifiedServer]:
+        members = [
+            Member(
+                name,
+                LAN if name[2:] == self.context.datacenter else WAN,
+                {**TAGS, "dc": name[2:]},
+                status,
+            )
             for name, status in self.statuses.items()
+            if status is not MemberStatus.LEFT
         ]
-
-    def servers(self, datacenter: str) -> list[Destination]:
-        return [Destination(datacenter, node, LAN) for node in "ab"]
+        return {row.name: VerifiedServer(row, server_of(row), True) for row in members}
 
     def is_local_token(self, token: str) -> bool:
         return token == "local"

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
+from proconsul.cluster.server_members import server_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Roles
@@ -24,6 +25,7 @@ from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
 from proconsul.rpc.server.admitted_peers import AdmittedPeers
+from proconsul.server.verification.verifier import VerifiedServer
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -102,7 +104,10 @@ async def test_refusals_name_a_remedy_and_change_nothing(tmp_path: Path) -> None
         with pytest.raises(ProconsulError, match="Permission denied"):
             await refusal("dc2", token="")
         await wan.set_tags({k: v for k, v in wan.local().tags.items() if k != "proconsul"})
-        await until(lambda: "proconsul" not in primary.wan.member("dc2.dc2").tags)
+        await until(lambda: not primary.router.servers("dc2")[0].is_proconsul)
+        assert not await refusal("dc2", dry_run=True), "the target has no veto"
+        lan = primary.lan
+        await lan.set_tags({k: v for k, v in lan.local().tags.items() if k != "proconsul"})
         assert "force-leave" in await refusal("dc2")
         assert not primary.store.metadata.has_records()
 
@@ -213,6 +218,7 @@ async def test_a_removal_counts_failed_servers_but_not_those_that_left(
             for status in (MemberStatus.FAILED, MemberStatus.LEFT)
         ]
         await call(server, "FederationState.Apply", op="upsert", state=FederationState("dc3"))
-        monkeypatch.setattr(server.lan, "members", lambda: [own, *others])
+        verified = [VerifiedServer(row, server_of(row), True) for row in (own, *others)]
+        monkeypatch.setattr(server.network.gossip.verified_lan, "servers", lambda: verified)
         removal = await call(server, "Federation.Remove", target="dc3", dry_run=True)
         assert removal.servers == ("FAILED.dc3",)

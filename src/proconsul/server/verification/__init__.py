@@ -1,0 +1,1 @@
+"""Verifies over TLS what gossip says about servers (ADR 39)."""
