@@ -249,3 +249,17 @@ class Machine(Host):
         if words := self.units.get("gateway"):
             words[words.index("-wan-address") + 1] = f"{self.public_address}:8443"
             self.restart("gateway")
+
+    def move(self) -> None:
+        """Reboots the machine with a new private address, which the operator has put into its files."""
+        was_on, old = self.is_on, re.compile(rf"\b{re.escape(self.address)}(?=[\s\":])")
+        self.power_off()
+        del self.network.hosts[self.address]
+        self.address = self.federation.new_address(self.datacenter)
+        self.network.hosts[self.address] = self
+        if (file := self.config / "agent.hcl").exists():
+            file.write_text(old.sub(self.address, file.read_text()))
+        for words in self.units.values():
+            words[:] = [old.sub(self.address, word) for word in words]
+        if was_on:
+            self.power_on()

@@ -1,0 +1,58 @@
+"""Plays random histories in simulated federations. The exit status is 1 if one fails."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+
+from tests.support.histories.generator import History, generate
+from tests.support.histories.runner import Outcome, play
+
+
+def shrink(failed: Outcome) -> Outcome:
+    """Leaves out each step without which the history still fails in a similar way."""
+
+    def symptom(outcome: Outcome) -> str:
+        return re.sub(r"\w*\d", "", outcome.failure)[:40]
+
+    for index in reversed(range(len(failed.history.steps))):
+        steps = failed.history.steps
+        shorter = play(replace(failed.history, steps=steps[:index] + steps[index + 1 :]))
+        if symptom(shorter) == symptom(failed):
+            failed = shorter
+    return failed
+
+
+def _histories(arguments: list[str]) -> Iterator[History]:
+    for text in arguments:
+        if seeds := re.fullmatch(r"(\d+)(?:\+(\d+))?", text):
+            yield from (generate(int(seeds[1]) + n) for n in range(int(seeds[2] or 1)))
+        else:
+            yield History.parse(text)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("python -m tests.support.histories", description=__doc__)
+    parser.add_argument("histories", nargs="+", help="SEED, SEED+COUNT, or the text of a history")
+    parser.add_argument("--shrink", action="store_true", help="shorten the histories that fail")
+    options, failures = parser.parse_args(), 0
+    for history in _histories(options.histories):
+        started, outcome = time.process_time(), play(history)
+        print(
+            f"seed {history.seed}: {'FAILED' if outcome.failure else 'passed'} in"
+            f" {time.process_time() - started:.1f} s of CPU, {outcome.refused} steps refused,"
+            f" remedies: {', '.join(outcome.remedies) or 'none'}",
+            flush=True,
+        )
+        if outcome.failure:
+            failures += 1
+            print((shrink(outcome) if options.shrink else outcome).report(), flush=True)
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

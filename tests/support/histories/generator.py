@@ -1,0 +1,122 @@
+"""Turns a seed into a history. A history is plain text, so that it can be edited, shrunk and kept as a test.
+
+Each step names a method of `steps.Steps`, and its arguments. The machines of dc1 are a1, a2, ..., those of
+dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator does not know whether a step
+will succeed, so later ones may be refused or have no effect.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+
+SHAPES = {
+    "single": ("server,gateway",),
+    "client": ("server,gateway", "client"),
+    "gateway": ("server", "gateway"),
+    "three": ("server,gateway", "server", "server"),
+    "large": ("server", "server", "server", "gateway"),
+}
+"""The roles of the machines with which a datacenter begins."""
+WEIGHTS = {
+    "invite": 3, "revoke": 3, "rotate": 3, "rotate_mesh": 1, "promote": 3, "force": 2, "remove": 2,
+    "snapshot": 2, "restore": 4, "power_off": 2, "lose_state": 2, "lose_disk": 2, "fill_disk": 2,
+    "cut": 2, "move_gateway": 2, "move": 1, "jump": 2,
+}  # fmt: skip
+FAULTS = ("force", "power_off", "lose_state", "lose_disk", "fill_disk", "cut", "jump")
+PAUSES_S = (0, 1, 1, 5, 5, 5, 15, 40)
+JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
+
+
+@dataclass(frozen=True)
+class History:
+    seed: int
+    shapes: tuple[str, ...]
+    steps: tuple[str, ...]
+    """Each ends with the seconds that pass after it, as in "cut dc1 b2 +5"."""
+
+    def __str__(self) -> str:
+        return "; ".join((f"{self.seed} {' '.join(self.shapes)}", *self.steps))
+
+    @classmethod
+    def parse(cls, text: str) -> History:
+        head, *steps = (part.strip() for part in text.split(";"))
+        seed, *shapes = head.split()
+        return cls(int(seed), tuple(shapes), tuple(steps))
+
+    def layout(self) -> dict[str, dict[str, str]]:
+        """Returns the roles by datacenter and machine."""
+        return {
+            f"dc{number}": {f"{letter}{n}": roles for n, roles in enumerate(SHAPES[shape], 1)}
+            for number, (letter, shape) in enumerate(zip("abc", self.shapes, strict=False), 1)
+        }
+
+
+def datacenter_of(machine: str) -> str:
+    return f"dc{'abc'.index(machine[0]) + 1}"
+
+
+def generate(seed: int, length: int = 12) -> History:
+    rng = random.Random(seed)
+    shapes = tuple(rng.choices(list(SHAPES), (3, 3, 3, 2, 1), k=rng.choice((2, 2, 3))))
+    generator = _Generator(rng, History(seed, shapes, ()).layout())
+    steps: list[str] = []
+    while len(steps) < length:
+        if step := generator.step():
+            steps.append(f"{step} +{rng.choice(PAUSES_S)}")
+    return History(seed, shapes, tuple(steps))
+
+
+class _Generator:
+    """Tracks what the federation would be if all steps succeeded, so that most of them make sense."""
+
+    def __init__(self, rng: random.Random, layout: dict[str, dict[str, str]]) -> None:
+        self._rng, self._primary, self._faults = rng, "dc1", 0
+        self._machines = {name: list(machines) for name, machines in layout.items()}
+        self._serial = max(map(len, SHAPES.values()))
+
+    def step(self) -> str:
+        """Returns "" if the chosen kind of step is not possible."""
+        if self._rng.random() < 0.2 * self._faults:
+            self._faults = 0
+            return "repair"
+        (kind,) = self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()))
+        if (arguments := self._arguments(kind)) is None:
+            return ""
+        self._faults += kind in FAULTS
+        return " ".join(map(str, (kind, *arguments)))
+
+    def _arguments(self, kind: str) -> tuple[object, ...] | None:
+        choice = self._rng.choice
+        datacenter = choice([name for name, machines in self._machines.items() if machines])
+        machine, age = choice(self._machines[datacenter]), self._rng.randrange(4)
+        target = choice((datacenter, machine))
+        if kind in ("promote", "force", "remove") and datacenter == self._primary:
+            return None
+        match kind:
+            case "invite":
+                return self._new_machine(), choice(("server", "gateway", "client"))
+            case "promote" | "force":
+                self._primary = datacenter
+                return (datacenter, choice(("off", "cut"))) if kind == "force" else (datacenter,)
+            case "remove":
+                self._machines[datacenter] = []
+            case "cut":
+                others = [name for key, own in self._machines.items() for name in (key, *own)]
+                return target, choice([name for name in others if name != target])
+        return {
+            **dict.fromkeys(("revoke", "move", "fill_disk"), (machine,)),
+            **dict.fromkeys(("remove", "snapshot", "move_gateway"), (datacenter,)),
+            **dict.fromkeys(("lose_state", "lose_disk"), (target, age)),
+            "restore": (datacenter, age),
+            "power_off": (target,),
+            "jump": (choice((target, "all")), choice(JUMPS_H)),
+        }.get(kind, ())
+
+    def _new_machine(self) -> str:
+        """Prefers to bring a removed datacenter back."""
+        removed = [name for name, machines in self._machines.items() if not machines]
+        datacenter = self._rng.choice(removed or list(self._machines))
+        self._serial += 1
+        self._machines[datacenter].append(f"{'abc'[int(datacenter[-1]) - 1]}{self._serial}")
+        return self._machines[datacenter][-1]

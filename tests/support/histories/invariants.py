@@ -1,0 +1,98 @@
+"""What must hold in a federation. Each check raises `AssertionError`, and uses only public interfaces."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import product
+
+from tests.support.histories.ledger import Expulsion, Ledger
+from tests.support.simulation.machine import Machine
+
+INTENTION_S = 20
+"""How long a changed intention may take to reach all sidecars."""
+
+
+def agreed_primary(ledger: Ledger) -> str:
+    """All servers name the same primary, and no acknowledged promotion was undone."""
+    servers = [machine for machine in ledger.machines if machine.is_server]
+    views = {server: server.get("/v1/operator/federation/primary?stale") for server in servers}
+    beliefs = {
+        server: (view["Primary"], view["Epoch"], view["Handover"]) for server, view in views.items()
+    }
+    primary, epoch, _ = beliefs[servers[0]]
+    assert all(own == (primary, epoch, None) for own in beliefs.values()), (
+        f"no single primary: {beliefs}"
+    )
+    assert primary in ledger.primaries, f"the primary went back to {primary}"
+    return primary
+
+
+def machines_work(ledger: Ledger) -> None:
+    """Each machine reaches every leader, has working tokens, and votes if it is a server."""
+    for machine in ledger.machines:
+        for datacenter in ledger.datacenters:
+            machine.put(f"/v1/kv/probe?dc={datacenter}")
+        assert machine.is_ready(), f"{machine} is not healthy in the catalog"
+        found = machine.dig(f"{machine}.node.consul")
+        assert found == [machine.address], f"DNS on {machine} gives {found}"
+        refused = not machine.http("GET", "/v1/acl/token/self", token=machine.agent.tokens.agent)
+        assert not refused, f"the agent token of {machine} is refused"
+    for datacenter in ledger.datacenters:
+        assert ledger.federation.has_all_voters(datacenter), f"{datacenter} has the wrong voters"
+
+
+def rotation_ends(ledger: Ledger) -> None:
+    status = ledger.federation.server().get("/v1/operator/agent-ca")
+    assert status["Phase"] == "stable", f"the rotation waits for {status['Waiting']}"
+
+
+def writes_survive(ledger: Ledger) -> None:
+    for server in (machine for machine in ledger.machines if machine.is_server):
+        lost = ledger.keys[server.datacenter] - set(server.get("/v1/kv/?keys&stale"))
+        assert not lost, f"{server} lacks the acknowledged keys {sorted(lost)}"
+        lost = ledger.policies - {row["Name"] for row in server.get("/v1/acl/policies?stale")}
+        assert not lost, f"{server} lacks the acknowledged policies {sorted(lost)}"
+
+
+def calls_follow_intentions(ledger: Ledger) -> None:
+    """Between all datacenters, calls pass, fail after a new denial, and pass again."""
+    federation, pairs = ledger.federation, list(product(ledger.services.values(), repeat=2))
+
+    def all_calls_are(action: str) -> bool:
+        for (web, _), (_, api) in pairs:
+            is_right = web.calls(api) == (action == "allow")
+            assert is_right, f"{web.label} -> {api.label} does not follow the intention '{action}'"
+        return True
+
+    for action in ("allow", "deny", "allow"):
+        federation.server().run(f"intention create -replace -{action} web api")
+        federation.until(lambda action=action: all_calls_are(action), INTENTION_S)
+
+
+def keys_stay_out(expulsion: Expulsion, servers: Iterable[Machine]) -> None:
+    for thief, server in product(expulsion.thieves, servers):
+        breaches = ", ".join(thief.attack(server))
+        assert not breaches, f"after `{expulsion.command}`, at {server} a thief {breaches}"
+
+
+def calls_stay_out(ledger: Ledger, expulsion: Expulsion, datacenters: Iterable[str]) -> None:
+    """Sidecars know only the names of datacenters, so this ends when the name is invited again."""
+    called = [ledger.services[name][1] for name in datacenters if name in ledger.services]
+    if expulsion.datacenter not in ledger.datacenters:
+        for web, api in product(expulsion.callers, called):
+            assert not web.calls(api), f"the removed {web.label} calls {api.label}"
+
+
+def expelled_stay_out(ledger: Ledger) -> None:
+    for expulsion in ledger.expulsions:
+        keys_stay_out(expulsion, (machine for machine in ledger.machines if machine.is_server))
+        calls_stay_out(ledger, expulsion, ledger.datacenters)
+        for thief, machine in product(expulsion.thieves, ledger.machines):
+            valid = thief.valid_tokens(machine)
+            assert not valid, f"{machine} accepts the tokens {valid} of the expelled {thief.victim}"
+
+
+def status_is_green(ledger: Ledger) -> None:
+    for datacenter in ledger.datacenters:
+        status = ledger.federation.server(datacenter).status()
+        assert status, f"the status of {datacenter} is not green:\n{status.output}"

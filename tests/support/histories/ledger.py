@@ -1,0 +1,99 @@
+"""What the federation has promised its operator during a history. The invariants compare it with reality."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+
+from tests.support.simulation.commands import run_command
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import Service
+from tests.support.simulation.thief import Thief
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    path: Path
+    keys: frozenset[str]
+    policies: frozenset[str]
+    """Empty unless it is the primary's."""
+
+
+@dataclass
+class Expulsion:
+    """A revocation or a removal. Its machines keep running, and thieves have copies of their disks."""
+
+    command: str
+    datacenter: str
+    thieves: list[Thief]
+    callers: list[Service]
+    witnesses: set[Machine] = field(default_factory=set)
+    """The servers that must know of it. Without any, the operator has to repeat the command."""
+    has_spread: bool = False
+    """True once all servers and sidecars have had the chance to learn of it."""
+
+
+class Ledger:
+    def __init__(self, federation: Federation) -> None:
+        self.federation = federation
+        self.keys: dict[str, set[str]] = defaultdict(set)
+        """The acknowledged writes to each datacenter that no restore has undone."""
+        self.policies: set[str] = set()
+        """The same for global writes, which a forced promotion may lose, too."""
+        self.snapshots: dict[str, list[Snapshot]] = defaultdict(list)
+        self.lost: dict[str, int] = {}
+        """The datacenters that have lost their state, with the age of the snapshot to recover from."""
+        self.primaries = {"dc1"}
+        """The datacenters that may be the primary, since the outcome of a promotion can be unknown."""
+        self.expulsions: list[Expulsion] = []
+        self.services: dict[str, tuple[Service, Service]] = {}
+        """The caller "web" and the called "api" of each datacenter."""
+        self._serials = count(1)
+
+    @property
+    def machines(self) -> list[Machine]:
+        return list(self.federation.machines.values())
+
+    @property
+    def datacenters(self) -> list[str]:
+        """The primary comes first."""
+        names = {machine.datacenter for machine in self.machines}
+        return sorted(names, key=lambda name: (name != self.federation.primary, name))
+
+    def start_writes(self) -> None:
+        """Starts a write to each datacenter and a global one, which run alongside the next step."""
+
+        async def write(command: str, acknowledged: set[str]) -> None:
+            name = f"w{next(self._serials)}"
+            if await run_command([*command.split(), name], self.federation.token):
+                acknowledged.add(name)  # A restore replaces the set, which voids writes in flight.
+
+        for datacenter in self.datacenters:
+            running = [machine for machine in self.federation.of(datacenter) if machine.running]
+            if running and datacenter not in self.lost:
+                running[-1].spawn(write("kv put", self.keys[datacenter]))
+                if datacenter == self.federation.primary:
+                    running[-1].spawn(write("acl policy create -name", self.policies))
+
+    def save(self, datacenter: str) -> None:
+        keys = frozenset(self.keys[datacenter])
+        policies = frozenset(self.policies if self.primaries == {datacenter} else ())
+        path = self.federation.snapshot(datacenter)
+        self.snapshots[datacenter].append(Snapshot(path, keys, policies))
+
+    def rewind(self, datacenter: str, age: int) -> Snapshot:
+        """Returns a snapshot to restore, the newest for the age 0, and gives up the writes that it lacks."""
+        snapshots = self.snapshots[datacenter]
+        snapshot = snapshots[-1 - age % len(snapshots)]
+        self.keys[datacenter] = self.keys[datacenter] & snapshot.keys
+        if datacenter in self.primaries:
+            self.policies = self.policies & snapshot.policies
+        return snapshot
+
+    def forget_copy(self, server: Machine) -> None:
+        """Notes that a server's copy of the membership record is gone."""
+        for expulsion in self.expulsions:
+            expulsion.witnesses.discard(server)

@@ -1,0 +1,155 @@
+"""What an operator does after accidents: the runbooks, and the remedies that `federation status` names.
+
+The operator knows which machines lost their disks and which commands failed. Anything else that is wrong
+has to heal by itself, or to appear in the status.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Any
+
+from tests.support.histories.ledger import Expulsion, Ledger
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import Service
+
+
+class Operator:
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger, self._federation = ledger, ledger.federation
+        self._serials = count(1)
+        self.remedies: list[str] = []
+        """The steps of remedies that were carried out."""
+
+    def can_spare(self, server: Machine) -> bool:
+        """True if the other servers are a quorum that has all data."""
+        others = [other for other in self._federation.servers(server.datacenter) if other != server]
+        path, voters = "/v1/operator/raft/configuration?stale", set()
+        for other in others:
+            if response := other.http("GET", path):
+                voters |= {peer["Node"] for peer in response.json()["Servers"] if peer["Voter"]}
+        intact = [o for o in others if o.name in voters and o.data.joinpath("raft").exists()]
+        return len(intact) == len(voters - {server.name}) > len(voters) / 2
+
+    def revocation(self, machine: Machine) -> str:
+        return f"machines revoke {machine.datacenter}/{machine.name}"
+
+    def expel(self, expulsion: Expulsion) -> None:
+        server = self._federation.server()
+        server.run(expulsion.command)
+        expulsion.witnesses = {self._federation.leader(server.datacenter)}
+
+    def finish_expulsions(self, datacenter: str = "") -> None:
+        """Repeats the commands that failed, or of which no server has a record any more."""
+        for expulsion in self._ledger.expulsions:
+            if not expulsion.witnesses and datacenter in ("", expulsion.datacenter):
+                self.expel(expulsion)
+
+    def enrol(self, machine: Machine, invitation: str = "") -> None:
+        roles = "".join(f" -role {role}" for role in machine.roles)
+        invitation = invitation or self._federation.invite(machine.datacenter, roles)
+        result = machine.set_up(f"-join {invitation}")
+        assert result, result.output
+
+    def end_faults(self) -> None:
+        """Expelled machines get their power back, too."""
+        self._federation.heal()
+        for machine in list(self._federation.network.hosts.values()):
+            machine.is_disk_full, machine.clock_offset_s = False, 0.0
+            if isinstance(machine, Machine) and machine.datacenter not in self._ledger.lost:
+                machine.power_on()
+
+    def rebuild(self) -> list[str]:
+        """Tries all outstanding work once, and returns why some of it failed."""
+        problems = []
+        for work in self._outstanding():
+            try:
+                work()
+            except AssertionError as error:
+                problems.append(str(error))
+        return problems
+
+    def _outstanding(self) -> Iterator[Callable[[], object]]:
+        ledger, federation = self._ledger, self._federation
+        for datacenter in ledger.datacenters:
+            if datacenter in ledger.lost:
+                yield partial(self.recover, datacenter)
+            if not any(machine.is_gateway for machine in federation.of(datacenter)):
+                federation.machine(datacenter, f"gw{next(self._serials)}", "gateway")
+            for machine in federation.of(datacenter):
+                if not machine.units and datacenter not in ledger.lost:
+                    yield partial(self.enrol, machine)
+        yield self.finish_expulsions
+
+    def recover(self, datacenter: str) -> None:
+        snapshot = self._ledger.rewind(datacenter, self._ledger.lost[datacenter])
+        self._federation.recover(datacenter, snapshot.path)
+        del self._ledger.lost[datacenter]
+        self._ledger.keys[datacenter] = set(snapshot.keys)
+
+    def deploy_services(self) -> None:
+        """Replaces services whose machine is gone, and tokens of theirs that a restore has deleted."""
+        ledger = self._ledger
+        for datacenter in ledger.datacenters:
+            services = ledger.services.get(datacenter)
+            if not services or services[0].machine not in ledger.machines:
+                machine = self._federation.of(datacenter)[-1]
+                upstreams = [f"api.{name}" for name in ledger.snapshots]
+                ledger.services[datacenter] = (
+                    Service(machine, "web", upstreams),
+                    Service(machine, "api"),
+                )
+            for service in services or ():
+                known = self._federation.server().http(
+                    "GET", "/v1/acl/token/self", token=service.token
+                )
+                if service.machine in ledger.machines and not (
+                    known and service.name in service.machine.units
+                ):
+                    service.deploy()
+
+    def follow_remedies(self) -> None:
+        """Carries out what the status of each datacenter names, including all alternatives."""
+        steps: list[Any] = []
+        for datacenter in self._ledger.datacenters:
+            with suppress(AssertionError):
+                status = self._federation.server(datacenter).get("/v1/internal/federation-status")
+                for remedy in status.get("Remedies") or ():
+                    steps += [step for step in remedy if step not in steps]
+        for step in steps:
+            for machine in self._machines_of(step):
+                with suppress(AssertionError):
+                    self._carry_out(step["Action"], step["Argv"] or [], machine)
+
+    def _machines_of(self, step: Any) -> list[Machine]:
+        machines = self._federation.of(step["Datacenter"] or self._federation.primary)
+        if step["Nodes"]:
+            return [machine for machine in machines if machine.name in step["Nodes"]]
+        servers = [machine for machine in machines if machine.is_server]
+        return {
+            "a server": servers[:1],
+            "every server": servers,
+            "every agent": machines,
+            "the gateway": [machine for machine in machines if machine.is_gateway],
+        }[step["Machines"]]
+
+    def _carry_out(self, action: str, argv: list[str], machine: Machine) -> None:
+        match action:
+            case "run":
+                machine.run(shlex.join(argv[1:]))
+            case "restart-agent" | "restart-gateway":
+                machine.restart(action.removeprefix("restart-"))
+            case "enrol":
+                self.enrol(machine)
+            case "set-primary-gateways":
+                primary = self._federation.of(self._federation.primary)
+                listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)
+                (machine.config / "local.hcl").write_text(f"primary_gateways = [{listed}]")
+                machine.restart()
+            case _:  # Clocks, disks and firewalls are in order already, and the rest needs a human.
+                return
+        self.remedies.append(f"{action} {machine}")

@@ -1,0 +1,172 @@
+"""Plays a history, ends its faults, and checks the invariants."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from tests.support.histories import invariants
+from tests.support.histories.generator import FAULTS, History
+from tests.support.histories.ledger import Ledger
+from tests.support.histories.operator import Operator
+from tests.support.histories.steps import Steps
+from tests.support.simulation.federation import Federation, simulate
+
+log = logging.getLogger("proconsul.simulation")
+
+HEALING_S = 150
+"""How long the operator waits before each round of remedies. Anti-entropy alone may take two minutes."""
+ROUNDS = 3
+SPREAD_S = 5
+"""In a healthy federation, every server knows of an expulsion after this time."""
+
+
+@dataclass
+class Outcome:
+    history: History
+    failure: str = ""
+    """Empty if all invariants hold."""
+    transcript: list[str] = field(default_factory=list)
+    warnings: str = ""
+    refused: int = 0
+    """The number of steps that were refused or impossible."""
+    remedies: list[str] = field(default_factory=list)
+
+    def report(self) -> str:
+        replay = f"Replay: python -m tests.support.histories '{self.history}'"
+        return "\n".join((self.failure, "", *self.transcript, "", self.warnings, "", replay))
+
+
+def play(history: History) -> Outcome:
+    outcome = Outcome(history)
+    with simulate(history.seed) as federation:
+        run = _Run(federation, outcome)
+        try:
+            run.build()
+            for step in history.steps:
+                run.take(step)
+            run.finish()
+            assert not federation.journal.crashes, federation.journal.crashes[0]
+        except AssertionError as error:
+            outcome.failure, outcome.warnings = (
+                str(error) or repr(error),
+                federation.journal.summary(),
+            )
+    return outcome
+
+
+def _problem(check: Callable[..., object], *arguments: object) -> str:
+    try:
+        check(*arguments)
+    except AssertionError as error:
+        return str(error) or repr(error)
+    return ""
+
+
+class _Run:
+    def __init__(self, federation: Federation, outcome: Outcome) -> None:
+        self._federation, self._outcome, self._ledger = federation, outcome, Ledger(federation)
+        self._operator = Operator(self._ledger)
+        self._steps = Steps(self._ledger, self._operator)
+        self._has_faults = False
+        outcome.remedies = self._operator.remedies
+
+    def _note(self, text: str) -> None:
+        log.info("==== %s", text)
+        self._outcome.transcript.append(f"{self._federation.now:8.3f} {text}")
+
+    def build(self) -> None:
+        """Each datacenter gets two snapshots: from before the next one joined, and with all services."""
+        for datacenter, roles in self._outcome.history.layout().items():
+            self._note(f"{datacenter}: {roles}")
+            self._federation.add_datacenter(datacenter, **roles)
+            self._ledger.save(datacenter)
+        self._operator.deploy_services()
+        self._federation.server().run("intention create web api")
+        self._ledger.start_writes()
+        self._federation.sleep(SPREAD_S)
+        for datacenter in self._ledger.datacenters:
+            self._ledger.save(datacenter)
+
+    def take(self, step: str) -> None:
+        kind, *arguments, pause_s = step.split()
+        self._note(step)
+        self._has_faults = kind in FAULTS or (self._has_faults and kind != "repair")
+        if refusal := _problem(getattr(self._steps, kind), *arguments):
+            self._outcome.refused += 1
+            self._note(f"    refused: {' '.join(refusal.split()):.400}")
+        self._attack()
+        self._ledger.start_writes()
+        self._federation.sleep(float(pause_s))
+        self._note_agreement()
+
+    def _attack(self) -> None:
+        """A server that knows of an expulsion enforces it at every moment, also right after a restore."""
+        for expulsion in self._ledger.expulsions:
+            witnesses = [m for m in self._ledger.machines if m in expulsion.witnesses and m.running]
+            invariants.keys_stay_out(expulsion, witnesses)
+            if expulsion.has_spread:
+                datacenters = sorted({server.datacenter for server in witnesses})
+                invariants.calls_stay_out(self._ledger, expulsion, datacenters)
+
+    def _note_agreement(self) -> None:
+        """A green status promises that all servers agree. From then on, none of them may forget."""
+        ledger = self._ledger
+        news = [entry for entry in ledger.expulsions if entry.witnesses and not entry.has_spread]
+        if self._has_faults or ledger.lost or not (news or len(ledger.primaries) > 1):
+            return
+        with suppress(AssertionError):
+            invariants.status_is_green(ledger)
+            self._learn_primary()
+            self._federation.sleep(SPREAD_S if news else 0)
+            for expulsion in news:
+                expulsion.has_spread = True
+                expulsion.witnesses = {machine for machine in ledger.machines if machine.is_server}
+
+    def _learn_primary(self) -> None:
+        primary = invariants.agreed_primary(self._ledger)
+        if primary != self._federation.primary:  # One of two forced promotions has lost.
+            self._ledger.policies = set()
+        self._federation.primary, self._ledger.primaries = primary, {primary}
+
+    def finish(self) -> None:
+        self._note("the faults end")
+        self._operator.end_faults()
+        for _ in range(ROUNDS):
+            if not (problem := self._wait_until_healthy()):
+                return
+            status = _problem(invariants.status_is_green, self._ledger)
+            assert status, f"the status is green, but {problem}"
+            before = len(self._operator.remedies)
+            self._operator.follow_remedies()
+            self._note(
+                f"{problem.splitlines()[0]:.200}; remedies: {self._operator.remedies[before:]}"
+            )
+            if len(self._operator.remedies) == before:
+                break
+        raise AssertionError(f"no remedy helps: {problem}\n{status if status != problem else ''}")
+
+    def _wait_until_healthy(self) -> str:
+        """Returns the problem that remains, or ""."""
+        federation, started = self._federation, self._federation.now
+        while True:
+            waited_s = federation.now - started
+            if not (problem := _problem(self._check)) or waited_s > HEALING_S:
+                return problem
+            log.info("not healthy yet: %s", problem)
+            federation.sleep(3 + waited_s / 4)
+
+    def _check(self) -> None:
+        ledger, unfinished = self._ledger, self._operator.rebuild()
+        disagreement = _problem(self._learn_primary)
+        assert not unfinished, f"a runbook fails: {unfinished[0]}"
+        assert not disagreement, disagreement
+        invariants.machines_work(ledger)
+        invariants.rotation_ends(ledger)
+        invariants.writes_survive(ledger)
+        self._operator.deploy_services()
+        invariants.calls_follow_intentions(ledger)
+        invariants.expelled_stay_out(ledger)
+        invariants.status_is_green(ledger)

@@ -1,0 +1,154 @@
+"""The steps of a history. Each raises `AssertionError` if it is refused or impossible, which is no failure."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from proconsul.pki.agent_ca import new_key
+from tests.support.histories.generator import datacenter_of
+from tests.support.histories.ledger import Expulsion, Ledger
+from tests.support.histories.operator import Operator
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.thief import Thief
+
+
+class Steps:
+    def __init__(self, ledger: Ledger, operator: Operator) -> None:
+        self._ledger, self._operator, self._federation = ledger, operator, ledger.federation
+
+    def _select(self, target: str) -> list[Machine]:
+        found = [m for m in self._ledger.machines if target in (m.name, m.datacenter, "all")]
+        assert found, f"{target} does not belong to the federation"
+        return found
+
+    # -- operations
+
+    def invite(self, name: str, roles: str) -> None:
+        """Adds a machine, or brings a removed datacenter back. A repair finishes an interrupted setup."""
+        federation, datacenter = self._federation, datacenter_of(name)
+        if not federation.of(datacenter):
+            self._operator.finish_expulsions(datacenter)
+            roles = "server,gateway"
+        invitation = federation.invite(datacenter, "-role " + roles.replace(",", " -role "))
+        self._operator.enrol(federation.machine(datacenter, name, roles), invitation)
+
+    def revoke(self, name: str) -> None:
+        (machine,) = self._select(name)
+        datacenter = machine.datacenter
+        assert machine.units, "it has no key"
+        assert not machine.is_server or self._operator.can_spare(machine), "its vote is needed"
+        self._expel(self._operator.revocation(machine), datacenter, [machine], [])
+
+    def remove(self, datacenter: str) -> None:
+        ledger, machines = self._ledger, self._select(datacenter)
+        assert datacenter != self._federation.primary, "it is the primary"
+        ledger.keys.pop(datacenter, None)
+        ledger.lost.pop(datacenter, None)
+        callers = list(ledger.services.pop(datacenter, ())[:1])
+        ledger.expulsions = [e for e in ledger.expulsions if e.datacenter != datacenter]
+        self._expel(f"federation remove {datacenter}", datacenter, machines, callers)
+
+    def _expel(self, command: str, datacenter: str, machines: list[Machine], callers: list) -> None:
+        thieves = [Thief(machine) for machine in machines if machine.units]
+        for thief in thieves[:1]:
+            thief.invent(self._federation.primary, f"not-{thief.victim}")
+            with suppress(AssertionError):
+                list(thief.attack(self._federation.server()))  # It uses the time that it has left.
+        for machine in machines:
+            del self._federation.machines[machine.name]
+            self._ledger.forget_copy(machine)
+        self._ledger.expulsions.append(
+            expulsion := Expulsion(command, datacenter, thieves, callers)
+        )
+        self._operator.expel(expulsion)
+
+    def rotate(self) -> None:
+        self._federation.server().run("tls ca rotate -detach")
+
+    def rotate_mesh(self) -> None:
+        server, path = self._federation.server(), "/v1/connect/ca/configuration"
+        config = server.get(path)["Config"] | {"PrivateKey": new_key(), "RootCert": ""}
+        server.put(path, {"Provider": "consul", "Config": config})
+
+    def promote(self, datacenter: str) -> None:
+        self._federation.server(datacenter)
+        self._ledger.primaries.add(datacenter)
+        self._federation.promote(datacenter)
+
+    def force(self, datacenter: str, accident: str) -> None:
+        """The primary loses power or is cut off in both directions, and a secondary takes over."""
+        federation = self._federation
+        federation.server(datacenter)
+        assert datacenter != federation.primary, "it is the primary"
+        if accident == "off":
+            self.power_off(federation.primary)
+        else:
+            for other in self._ledger.datacenters[1:]:
+                self.cut(federation.primary, other)
+                self.cut(other, federation.primary)
+        self._ledger.primaries.add(datacenter)
+        self._ledger.policies = set()
+        federation.promote(datacenter, force=True)
+
+    def snapshot(self, datacenter: str) -> None:
+        assert datacenter not in self._ledger.lost, "it has no data"
+        self._ledger.save(datacenter)
+
+    def restore(self, datacenter: str, age: str) -> None:
+        server, snapshot = (
+            self._federation.server(datacenter),
+            self._ledger.rewind(datacenter, int(age)),
+        )
+        server.run(f"snapshot restore {snapshot.path}")
+        self._ledger.keys[datacenter] = set(snapshot.keys)
+
+    def repair(self) -> None:
+        self._operator.end_faults()
+        problems = self._operator.rebuild()
+        assert not problems, problems[0]
+
+    # -- accidents
+
+    def power_off(self, target: str) -> None:
+        for machine in self._select(target):
+            machine.power_off()
+
+    def lose_state(self, target: str, age: str) -> None:
+        """Servers lose Raft's directory. `age` selects the snapshot, if one is needed."""
+        for machine in self._select(target):
+            self._lose_vote(machine, int(age))
+            machine.lose_state()
+
+    def lose_disk(self, target: str, age: str) -> None:
+        """Of a whole datacenter, only the servers lose their disks. The other machines lose power."""
+        for machine in self._select(target):
+            self._lose_vote(machine, int(age))
+            machine.power_off()
+            if machine.is_server or machine.name == target:
+                machine.lose_disk()
+                self._ledger.forget_copy(machine)
+
+    def _lose_vote(self, machine: Machine, age: int) -> None:
+        if machine.is_server and machine.units and not self._operator.can_spare(machine):
+            self._ledger.lost[machine.datacenter] = age
+            for server in self._federation.servers(machine.datacenter):
+                server.lose_state()
+
+    def fill_disk(self, target: str) -> None:
+        for machine in self._select(target):
+            machine.is_disk_full = True
+
+    def cut(self, source: str, target: str) -> None:
+        self._federation.cut(self._select(source), self._select(target))
+
+    def move_gateway(self, datacenter: str) -> None:
+        for machine in self._select(datacenter):
+            if machine.is_gateway:
+                machine.move_gateway()
+
+    def move(self, name: str) -> None:
+        self._select(name)[0].move()
+
+    def jump(self, target: str, hours: str) -> None:
+        for machine in self._select(target):
+            machine.clock_offset_s = int(hours) * 3600.0
