@@ -13,15 +13,21 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from proconsul.domain.federation.remedies import GONE, NO_HELP
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
+
+UNCONFIRMED = 2
+"""The exit status of a revocation that is committed, but has not reached every datacenter."""
 
 
 class Operator:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger, self._federation = ledger, ledger.federation
         self._serials = count(1)
+        self.has_moved = False
+        """True once a gateway has a new address, which snapshots may lack."""
         self.remedies: list[str] = []
         """The steps of remedies that were carried out."""
 
@@ -36,11 +42,12 @@ class Operator:
         return len(intact) == len(voters - {server.name}) > len(voters) / 2
 
     def revocation(self, machine: Machine) -> str:
-        return f"machines revoke {machine.datacenter}/{machine.name}"
+        return f"machines revoke -force {machine.datacenter}/{machine.name}"
 
     def expel(self, expulsion: Expulsion) -> None:
         server = self._federation.server()
-        server.run(expulsion.command)
+        result = server.try_run(expulsion.command)
+        assert result.status in (0, UNCONFIRMED), result.output
         expulsion.witnesses = {self._federation.leader(server.datacenter)}
 
     def finish_expulsions(self, datacenter: str = "") -> None:
@@ -52,7 +59,7 @@ class Operator:
     def enrol(self, machine: Machine, invitation: str = "") -> None:
         roles = "".join(f" -role {role}" for role in machine.roles)
         invitation = invitation or self._federation.invite(machine.datacenter, roles)
-        result = machine.set_up(f"-join {invitation}")
+        result = self._federation.enrol_again(machine, f"-join {invitation}")
         assert result, result.output
 
     def end_faults(self) -> None:
@@ -86,10 +93,30 @@ class Operator:
         yield self.finish_expulsions
 
     def recover(self, datacenter: str) -> None:
-        snapshot = self._ledger.rewind(datacenter, self._ledger.lost[datacenter])
-        self._federation.recover(datacenter, snapshot.path)
-        del self._ledger.lost[datacenter]
-        self._ledger.keys[datacenter] = set(snapshot.keys)
+        """Follows docs/how-to/runbooks/lost-datacenter.md, up to the invitations of the other machines."""
+        ledger, federation, primary = self._ledger, self._federation, self._federation.primary
+        snapshot, servers = (
+            ledger.rewind(datacenter, ledger.lost[datacenter]),
+            federation.servers(datacenter),
+        )
+        for server in servers:
+            server.lose_state()
+        first = max(servers, key=lambda server: (bool(server.units), server.is_gateway))
+        gateways = [m for m in ledger.machines if m.is_gateway and m.datacenter != datacenter]
+        via = " ".join(
+            f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways
+        )
+        try:
+            federation.rebuild(first, snapshot.path, via if self.has_moved else "")
+        finally:
+            if federation.primary != primary:
+                ledger.primaries.add(federation.primary)
+                ledger.policies = set()
+        del ledger.lost[datacenter]
+        ledger.keys[datacenter] = set(snapshot.keys)
+        for machine in federation.of(datacenter):
+            machine.power_on()
+        federation.until(lambda: first.get("/v1/status/leader"), 60)
 
     def deploy_services(self) -> None:
         """Replaces services whose machine is gone, and tokens of theirs that a restore has deleted."""
@@ -112,14 +139,19 @@ class Operator:
                 ):
                     service.deploy()
 
-    def follow_remedies(self) -> None:
-        """Carries out what the status of each datacenter names, including all alternatives."""
+    def follow_remedies(self, *, is_first: bool) -> None:
+        """Carries out what the status of each datacenter names, with all alternatives that may apply."""
+        false = (GONE, NO_HELP) if is_first else (GONE,)
         steps: list[Any] = []
         for datacenter in self._ledger.datacenters:
             with suppress(AssertionError):
                 status = self._federation.server(datacenter).get("/v1/internal/federation-status")
                 for remedy in status.get("Remedies") or ():
-                    steps += [step for step in remedy if step not in steps]
+                    steps += [
+                        step
+                        for step in remedy
+                        if step not in steps and step["Condition"] not in false
+                    ]
         for step in steps:
             for machine in self._machines_of(step):
                 with suppress(AssertionError):

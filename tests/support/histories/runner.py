@@ -134,13 +134,13 @@ class _Run:
     def finish(self) -> None:
         self._note("the faults end")
         self._operator.end_faults()
-        for _ in range(ROUNDS):
+        for number in range(ROUNDS):
             if not (problem := self._wait_until_healthy()):
                 return
             status = _problem(invariants.status_is_green, self._ledger)
             assert status, f"the status is green, but {problem}"
             before = len(self._operator.remedies)
-            self._operator.follow_remedies()
+            self._operator.follow_remedies(is_first=not number)
             self._note(
                 f"{problem.splitlines()[0]:.200}; remedies: {self._operator.remedies[before:]}"
             )

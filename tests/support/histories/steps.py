@@ -145,6 +145,7 @@ class Steps:
         for machine in self._select(datacenter):
             if machine.is_gateway:
                 machine.move_gateway()
+                self._operator.has_moved = True
 
     def move(self, name: str) -> None:
         self._select(name)[0].move()

@@ -205,7 +205,7 @@ class Federation:
                 (other,) = re.findall(r"promote -force (\S+)`", result.output)
                 self.until(lambda: self.promote(other, force=True))
             roles = "".join(f" -role {role}" for role in server.roles)
-            result = self._enrol_again(
+            result = self.enrol_again(
                 server, f"{options} -join {self.invite(server.datacenter, roles)}"
             )
         assert result, result.output
@@ -226,10 +226,10 @@ class Federation:
             if not machine.units:
                 roles = "".join(f" -role {role}" for role in machine.roles)
                 line = self.until(partial(self.invite, datacenter, roles))
-                result = self._enrol_again(machine, f"-join {line}")
+                result = self.enrol_again(machine, f"-join {line}")
                 assert result, result.output
 
-    def _enrol_again(self, machine: Machine, options: str) -> Result:
+    def enrol_again(self, machine: Machine, options: str) -> Result:
         """Sets a machine up under the name of a lost one, and releases that name if a refusal says how."""
         result = machine.set_up(options)
         if not result and (
