@@ -36,7 +36,7 @@ from proconsul.domain.operator import types as operator
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.rpc import methods as m
-from proconsul.rpc.table import Method
+from proconsul.rpc.table import Empty, Method
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 
@@ -115,6 +115,7 @@ FIELDS: dict[type, str] = {
     PromotionPlan: "epoch",
     RemovalRequest: "target undo dry_run",
     DCSpecificRequest: "",
+    Empty: "",
     operator.RaftRemovePeerRequest: "id address",
     operator.TransferLeaderRequest: "id",
     operator.AutopilotSetConfigRequest: "",
