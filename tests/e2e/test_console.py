@@ -11,11 +11,13 @@ from collections.abc import Iterator
 from functools import partial
 from urllib.parse import quote
 
+import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from playwright.sync_api import Browser, expect
 
+from proconsul.domain.federation.machines import MachineList, MachineSummary
 from proconsul.testing import peers
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Api, World
@@ -468,6 +470,21 @@ def test_a_node_shows_its_distance_to_others(console: Console, api: Api) -> None
         api.put("/v1/coordinate/update", {"Node": node, "Coord": coordinate})
     console.visit("nodes?node=frankfurt-app1")
     expect(console.row("frankfurt-app2")).to_contain_text("42 ms")
+
+
+def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None:
+    at = "2026-01-05T10:00:00Z"
+    rows = (
+        MachineSummary("dc1", "s1", ("gateway", "server"), ("9f" * 32,), "", at, "active", ""),
+        MachineSummary("dc2", "web7", ("client",), ("3c" * 32,), "3f9a1c07b2e4", at, "revoked", at),
+    )
+    listed = msgspec.to_builtins(MachineList(rows, managed=True))  # this world has its own CA
+    console.page.route("**/v1/operator/machines*", lambda route: route.fulfill(json=listed))
+    console.visit("machines")
+    console.shows("Machines may be missing")
+    expect(console.row("dc2/web7")).to_contain_text("Revoked")
+    console.visit("machines?state=revoked")
+    expect(console.row("dc1/s1")).to_have_count(0)
 
 
 def test_a_rotation_of_the_root_is_followed(console: Console, api: Api) -> None:

@@ -78,7 +78,7 @@ class TokenClaims:
         return c.ClaimResult(
             f"{machine.datacenter}/{machine.node}",
             {row.kind: row.accessor_id for row in rows.values()},
-            tuple(kind for kind, token in held.items() if not self._exists(token.secret)),
+            tuple(kind for kind, token in held.items() if self._needs_replacement(machine, token)),
         )
 
     async def _authenticate(self, request: c.TokenClaim) -> ListedMachine:
@@ -119,6 +119,11 @@ class TokenClaims:
         return (
             row if row.is_of(machine) and row.kind == held.kind and ledger.is_valid(row) else None
         )
+
+    def _needs_replacement(self, machine: ListedMachine, held: c.HeldToken) -> bool:
+        """Nothing shows whether an older build has issued a secret, so that is assumed."""
+        is_listed = self._context.membership.ledger.listed(held.secret) is not None
+        return (held.is_own or is_listed or not machine.signature) and not self._exists(held.secret)
 
     def _is_usable(self, secret: str) -> bool:
         is_well_formed = is_uuid(secret) and not secret.startswith(RESERVED_PREFIX)

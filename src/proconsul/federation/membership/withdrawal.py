@@ -6,7 +6,7 @@ import asyncio
 import logging
 
 from proconsul.domain.catalog.types import SERF_CHECK_ID, DeregisterRequest
-from proconsul.domain.errors import DomainError, NoLeaderError
+from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.raft.node import RaftNode
@@ -49,7 +49,7 @@ async def withdraw(
     if context.config.identity.node_id in leaving:
         await hand_over(raft)
         if raft.is_leader:
-            raise DomainError(f"no other server took the leadership from {request.node}")
+            return f"no other server took the leadership from {request.node}: see their logs"
         raise NoLeaderError
     for server_id in leaving:
         await raft.remove_server(server_id, asyncio.get_running_loop().time() + CHANGE_S)

@@ -26,8 +26,11 @@ async def before_write(context: ServerContext, token: ACLToken, original: ACLTok
 
     Raises `RequestError` for a token that would not resolve.
     """
+    if not context.config.agent_ca.enabled:
+        return
     ledger = context.membership.ledger
-    row = ledger.listed(token.secret_id)
+    stored = context.store.acl.token_by_secret(token.secret_id).value
+    row = ledger.row_of(stored) if stored else ledger.listed(token.secret_id)
     if row is None and (row := _derived_row(context, token, original)) is None:
         return
     if not ledger.is_valid(row):
@@ -44,7 +47,7 @@ def _derived_row(
 ) -> ListedToken | None:
     ledger = context.membership.ledger
     source = (original and ledger.row_of(original)) or ledger.row_of(token)
-    if source is None or not context.config.agent_ca.enabled:
+    if source is None:
         return None
     if source.id not in ledger.record.tokens:
         for machine in ledger.record.members(source.datacenter, source.node):
