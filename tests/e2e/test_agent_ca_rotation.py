@@ -46,8 +46,8 @@ def test_rotation_and_renewal_lose_no_call(worlds: Worlds) -> None:
         assert accepts(world, server, old)
         assert not accepts(world, server, leaf["CertPEM"] + leaf["PrivateKeyPEM"])
         weak = world.api(client, token=mesh.secrets["tls"])
-        for path in ("rotate?skip=dc2", "revoke?node=dc2-g1"):
-            assert weak.request("PUT", f"/v1/operator/agent-ca/{path}")[0] == 403
+        for path in ("agent-ca/rotate?skip=dc2", "machines/revoke?node=dc2-g1"):
+            assert weak.request("PUT", f"/v1/operator/{path}")[0] == 403
         assert "Permission denied" in command(world, client, "tls", "ca", "status")[1]
 
         with mesh.losing_no_call(mesh.routes("dc1", "dc2")):

@@ -61,9 +61,7 @@ class _Machines:
         rows = await compute(
             lambda: tuple(m.summarize(record, rows) for rows in m.enrolments(record))
         )
-        return m.MachineList(
-            rows, self._context.config.agent_ca.enabled, getattr(record, "is_strict", True)
-        )
+        return m.MachineList(rows, self._context.config.agent_ca.enabled, record.is_strict)
 
     async def withdraw(self, request: m.RevokeRequest, call: Call) -> str:
         call.authorizer.require("operator:write")
@@ -119,11 +117,7 @@ class _Machines:
         if not self._context.config.agent_ca.enabled:
             return str(UnmanagedError(self._context.datacenter))
         name, key = f"{request.target}/{request.node}"[:128], " with this key" * bool(request.key)
-        upgrade = (
-            ""
-            if getattr(self._membership.current, "is_strict", True)
-            else ", and upgrade all servers"
-        )
+        upgrade = "" if self._membership.current.is_strict else ", and upgrade all servers"
         return f"no machine {name!r} is listed{key}: see `proconsul machines list`{upgrade}"
 
     async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> str:

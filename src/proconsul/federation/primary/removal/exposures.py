@@ -36,7 +36,7 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
 def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterator[Exposure]:
     """Yields those of one revoked machine, in the order in which to close them."""
     if machine.is_server:
-        is_strict = getattr(context.membership.current, "is_strict", True)
+        is_strict = context.membership.current.is_strict
         yield Exposure(
             "A signing key of the agents' CA. It can deceive `setup -join` and clients of HTTPS"
             + (", but no agent." if is_strict else ", and agents until all servers are upgraded."),
