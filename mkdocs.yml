@@ -71,6 +71,7 @@ nav:
       - Runbooks:
           - Lost quorum: how-to/runbooks/lost-quorum.md
           - Lost primary: how-to/runbooks/lost-primary.md
+          - Lost datacenter: how-to/runbooks/lost-datacenter.md
           - Expired certificates: how-to/runbooks/expired-certificates.md
           - Full disk: how-to/runbooks/full-disk.md
           - A server does not start: how-to/runbooks/damaged-data.md

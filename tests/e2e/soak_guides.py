@@ -39,7 +39,7 @@ def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
         second.types(f"{there.strip()} <<< {line}", SLOW_S)
         second.types(f"export CONSUL_HTTP_TOKEN={first.types('echo $CONSUL_HTTP_TOKEN')}")
         _until_whole(*machines)
-        begin_again = steps_of("tutorials/install.md")["begin_again"]
+        begin_again = steps_of("how-to/runbooks/lost-datacenter.md")["begin_again"]
         back_up = "proconsul kv put kept yes && proconsul snapshot save backup.snap"
 
         first.types(f"{back_up} && {STOP_BOTH}", SLOW_S)
@@ -51,13 +51,11 @@ def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
         _until_whole(*machines)
 
         second.types(f"{back_up} && {STOP_BOTH} && rm -r /var/lib/proconsul /etc/proconsul", SLOW_S)
-        join = f"{there.strip()} -wait 0 <<< {_invite(first, 'dc2')}"
+        join = f"{there.strip()} -from-snapshot backup.snap <<< {_invite(first, 'dc2')}"
         refusal, _ = second.tries(join, SLOW_S)
         (remedy,) = re.findall(r"`(proconsul acl token delete [^`]*)`", refusal)
         first.types(remedy)
         second.types(join, SLOW_S)
-        second.types(begin_again, SLOW_S)
-        until_seen(second, "proconsul snapshot restore backup.snap", "Restored", HEAL_S)
         _until_whole(*machines)
         for machine in machines:
             assert machine.types("proconsul kv get kept") == "yes"

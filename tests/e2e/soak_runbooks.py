@@ -94,11 +94,12 @@ def test_lost_primary(machines: list[Machine]) -> None:
     _enrol(primary, join, secondary)
     _until_succeeds(secondary, steps["diagnose"])
 
-    primary.types("proconsul snapshot save backup.snap && systemctl stop proconsul", SLOW_S)
-    primary.types("rm -r /var/lib/proconsul/raft")
-    primary.types(steps_of("tutorials/install.md")["begin_again"], SLOW_S)
-    until_seen(secondary, steps["diagnose"], "another cluster answers as the primary", HEAL_S)
-    primary.types(steps["restore"])
+    lost = steps_of("how-to/runbooks/lost-datacenter.md")
+    primary.types("SNAPSHOT=backup.snap; proconsul snapshot save $SNAPSHOT")
+    primary.types("systemctl stop proconsul && rm -r /var/lib/proconsul/raft", SLOW_S)
+    primary.types(lost["begin_again"], SLOW_S)
+    until_seen(secondary, steps["diagnose"], "dc1 has lost its state", HEAL_S)
+    primary.types(lost["restore"])
     for machine in (primary, secondary):
         _until_succeeds(machine, steps["verify"])
     _until_succeeds(secondary, steps["finish"])
@@ -112,6 +113,29 @@ def test_lost_primary(machines: list[Machine]) -> None:
         secondary.types(steps[step], SLOW_S)
     _until_succeeds(secondary, steps["verify"])
     secondary.types(steps["finish"])
+
+
+def test_lost_datacenter(machines: list[Machine]) -> None:
+    steps, roles = steps_of("how-to/runbooks/lost-datacenter.md"), "-role server -role gateway"
+    s1, s2, s3, secondary, new = machines
+    _set_up(s1, roles)
+    _enrol(s1, steps_of("how-to/runbooks/lost-quorum.md"), s2, s3)
+    join = {"invite": "proconsul federation invite dc2", "join": f"proconsul setup -join - {roles}"}
+    _enrol(s1, join, secondary)
+    _until_succeeds(secondary, steps["verify"])
+    s1.types("proconsul snapshot save /mnt/machines/last.snap")
+    _share_token(s1, new)
+
+    for first in (s1, new):
+        for server in (s1, s2, s3):
+            server.types(f"{steps['stop']}rm -r /var/lib/proconsul/raft", SLOW_S)
+        first.types(f"SNAPSHOT=/mnt/machines/last.snap\n{steps['rebuild']}", SLOW_S)
+        for server in (s2, s3):
+            server.types(steps["start"])
+        until_seen(first, "proconsul operator raft list-peers", THREE_VOTERS, HEAL_S)
+        for server in (first, secondary):
+            _until_succeeds(server, steps["verify"])
+        assert s3.types("proconsul kv get kept") == "yes"
 
 
 def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:

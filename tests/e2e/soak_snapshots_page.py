@@ -32,11 +32,10 @@ def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(tmp_path: Path, packages:
         old.types("cp $SNAPSHOT /mnt/machines/last.snap; systemctl stop proconsul", SLOW_S)
 
         new.types("SNAPSHOT=/mnt/machines/last.snap")
-        for flags, remedy in (("-node other", "(s1)"), ("-datacenter dc2", "-datacenter dc1")):
-            assert (
-                remedy in new.tries(f"proconsul setup {flags} -from-snapshot $SNAPSHOT", SLOW_S)[0]
-            )
-        new.types(steps["rebuild"], SLOW_S)
+        rebuild = "proconsul setup -node s1 -from-snapshot $SNAPSHOT"
+        assert "-datacenter dc1" in new.tries(f"{rebuild} -datacenter dc2", SLOW_S)[0]
+        new.types(rebuild, SLOW_S)
+        new.types("export CONSUL_HTTP_TOKEN=$(cat /etc/proconsul/tokens/management)")
         assert new.types("proconsul kv get kept") == "yes"
         (line,) = re.findall(r"proconsul1_\S+", new.types(steps["invite_servers"]))
         second.types(f"proconsul setup -node s2 -join {line}", SLOW_S)

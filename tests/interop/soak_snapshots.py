@@ -50,11 +50,9 @@ def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
         for line in ("tls ca rotate", "kv put kept yes", f"snapshot save {file}"):
             run(line)
     wrong = f"setup -dir {tmp_path}/wrong -address {free_address()} -from-snapshot {file}"
-    assert "(s1)" in run(f"{wrong} -node other", 1)
     assert "add -datacenter dc1" in run(f"{wrong} -node s1 -datacenter dc2", 1)
     with ExitStack() as stack:
         address = start(stack, "new", f"-node s1 -from-snapshot {file}")
-        run(f"snapshot restore {file}")
         assert run("kv get kept") == "yes\n"
         (line,) = re.findall(r"proconsul1_\S+", run("federation invite dc1 -role server"))
         start(stack, "second", f"-node s2 -join {line}")

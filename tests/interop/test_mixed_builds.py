@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shutil
 import signal
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,10 +22,10 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
+from tests.support.previous_build import extract_previous
 
 pytestmark = pytest.mark.peer
 
-PREVIOUS = "0e5ec51f"
 Build = tuple[str, ...]
 ENTRY = "/v1/config/terminating-gateway/edge"
 PLAIN = {"Kind": "terminating-gateway", "Name": "edge", "Services": [{"Name": "db"}]}
@@ -39,13 +38,7 @@ def build_in(directory: Path) -> Build:
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory: pytest.TempPathFactory) -> Build:
-    try:
-        archive = subprocess.check_output(["git", "archive", PREVIOUS, "src"], cwd=ROOT)
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"this checkout lacks the commit {PREVIOUS}: run git fetch --unshallow")
-    directory = tmp_path_factory.mktemp("previous")
-    subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
-    return build_in(directory)
+    return build_in(extract_previous(tmp_path_factory.mktemp("previous")).parent)
 
 
 @pytest.fixture(scope="module")

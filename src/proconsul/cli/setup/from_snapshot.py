@@ -32,6 +32,7 @@ from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
+from proconsul.enrolment.machines import token_file
 from proconsul.federation.membership import restore
 from proconsul.federation.membership.protocol import Hello
 from proconsul.gossip import keyring_file
@@ -210,7 +211,7 @@ class Rebuild:
         if not stored.keys:
             out(
                 "==> The snapshot has no gossip key, so there is a new one. If this server has a new address,"
-                f" run `proconsul join {self._plan.machine.address}` on the surviving agents"
+                " put that into retry_join of the surviving agents, and restart them"
             )
         return GossipKeys(stored.keys or (new_gossip_key(),), stored.since_ns)
 
@@ -227,6 +228,8 @@ class Rebuild:
             kept = {kind: secrets.get(f"acl.tokens.{kind}") for kind in kinds if kind != GATEWAY}
         if self._has_key and (file := Path(config, GATEWAY_TOKEN_FILE)).exists():
             kept[GATEWAY] = file.read_text(encoding="utf-8").strip()
+        if self._has_key:
+            kept |= token_file.read(self._plan.data).secrets
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 
     def _amend(self, record: Membership, keys: GossipKeys, awaited: Sequence[str]) -> None:

@@ -228,7 +228,8 @@ def _write_data(plan: Plan, obtained: Credentials) -> None:
     for name in stale:
         (plan.data / name).unlink(missing_ok=True)
     obtained.write_certificate(plan.data)
-    token_file.write(plan.data, token_file.OwnTokens(dict(obtained.tokens)))
+    retired = () if obtained.is_new_machine else token_file.read(plan.data).retired
+    token_file.write(plan.data, token_file.OwnTokens(dict(obtained.tokens), retired))
     # `encrypt` holds one key, but there are several during a rotation.
     for pool in ("local", "remote") if plan.machine.is_server else ("local",):
         atomic_file.write(plan.data / "serf" / f"{pool}.keyring", json.dumps(obtained.gossip_keys))

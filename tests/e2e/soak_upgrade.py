@@ -1,0 +1,111 @@
+"""A federation from the `setup` of the previous build is upgraded under calls, and its snapshots restore."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.setup_federation import CALL, GET, Node, SetupFederation, setup_federation
+from tests.support.previous_build import extract_previous
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1200)]
+
+BOTH = "server,gateway"
+SAVE = "proconsul kv put kept yes && proconsul snapshot save old.snap && proconsul kv put kept no"
+
+
+def _upgrade(federation: SetupFederation, nodes: list[Node]) -> None:
+    """Replaces one agent at a time, while the Envoys keep running. No call may fail."""
+    federation.web.run(f"while sleep 0.1; do {CALL}; done > calls 2>&1 & calls=$!")
+    for node in nodes:
+        node.stop("agent", signal="TERM")
+        node.run("BUILD=")
+        node.start("agent")
+        node.wait_until_ready()
+        node.until(f"{GET}/operator/autopilot/health", '^{"Healthy":true')
+        federation.api.until(f"proconsul intention create -replace {node.name} probe")
+        federation.api.until(f"proconsul intention check {node.name} probe")
+    _assert_listed(federation)
+    federation.web.run("kill $calls; wait $calls; true")
+    calls = federation.web.run("cat calls").splitlines()
+    print(f"{len(calls)} calls during the upgrade")
+    assert set(calls) == {"hello from dc2"}
+
+
+def _assert_listed(federation: SetupFederation) -> None:
+    expected = "".join(rf"(?=.*\b{node.name}\b)" for node in federation.nodes)
+    for node in (federation.web, federation.api):
+        node.until("proconsul machines list", f"^{expected}")
+
+
+def _lose_and_rebuild(federation: SetupFederation, server: Node, lost: str) -> None:
+    server.stop()
+    server.run(f"rm -r {lost}; BUILD=")
+    options = "-from-snapshot old.snap"
+    if (error := server.set_up(options)) and server is not federation.first:
+        assert "federation invite" in error
+        options += f" {federation.invite(server)}"
+        (remedy,) = re.findall(r"`(proconsul machines revoke [^`]*)`", server.set_up(options))
+        federation.first.shell.tries(
+            remedy
+        )  # it reports that the lost datacenter has not confirmed
+        error = server.set_up(options)
+    assert not error
+    federation.assert_whole()
+    assert server.run("proconsul kv get kept") == "yes"
+
+
+def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
+    tmp_path: Path,
+) -> None:
+    dc1 = {"s1": "server", "s2": "server", "s3": "server", "gw1": "gateway", "c1": "client"}
+    dc2 = {"t1": BOTH, "stolen": "client", "c2": "client"}
+    with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
+        s1, s2, s3, gw1, c1, t1, stolen, c2 = federation.nodes
+        assert "Unknown command" in s1.shell.tries("proconsul machines list")[0]
+        s1.until("proconsul operator raft list-peers", "( true .*){3}")
+        for server in (s1, t1):
+            server.run(SAVE)
+        _upgrade(federation, [s3, c2, s1, s2, t1, gw1, stolen, c1])
+        federation.assert_whole()
+
+        s1.run("proconsul machines revoke dc2/stolen")
+        stolen.until("! proconsul kv get kept")
+        federation.nodes.remove(stolen)
+        s1.run("proconsul tls ca rotate")
+        for server in (s1, t1):
+            server.run("proconsul snapshot restore old.snap")
+            federation.assert_whole()
+            assert server.run("proconsul kv get kept") == "yes"
+        _assert_listed(federation)
+        stolen.run("! proconsul kv get kept")
+
+
+def test_snapshots_of_the_previous_build_recover_lost_datacenters(tmp_path: Path) -> None:
+    dc1, dc2 = {"s1": BOTH, "c1": "client"}, {"t1": BOTH, "c2": "client"}
+    with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
+        s1, c1, t1, c2 = federation.nodes
+        for server in (s1, t1):
+            server.run(SAVE)
+        _upgrade(federation, [t1, c1, s1, c2])
+        for server, lost in ((s1, "own/data/raft"), (s1, "own"), (t1, "own")):
+            _lose_and_rebuild(federation, server, lost)
+        _assert_listed(federation)
+        s1.run("proconsul tls ca rotate")
+
+
+def test_a_federation_that_was_never_upgraded_is_rebuilt_by_this_build(tmp_path: Path) -> None:
+    dc1, dc2 = {"s1": BOTH, "c1": "client"}, {"t1": BOTH}
+    with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
+        s1, c1, t1 = federation.nodes
+        s1.run(SAVE)
+        for node in federation.nodes:
+            node.stop("agent")
+            node.run("BUILD=")
+        for node in (c1, t1):
+            node.start("agent")
+        _lose_and_rebuild(federation, s1, "own")
+        _assert_listed(federation)
+        s1.run("proconsul tls ca rotate")
