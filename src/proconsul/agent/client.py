@@ -106,11 +106,14 @@ class ClientCore:
         self._failed_servers: dict[str, str] = {}
         """The gossip addresses of the servers that have failed and not left, by name."""
         self._hints = {"role-hints": RoleHints(self._fetch_primary)}
+        self.server_keys = None
         if config.agent_ca.enabled and self.tls and config.data_path:
             from proconsul.enrolment.agent_ca.server_keys import ServerKeys  # it loads X.509
 
             source = config.addresses.rpc_bind[0]
-            keys = ServerKeys(identity, self.tls, self.pool, config.data_path, source)
+            self.server_keys = keys = ServerKeys(
+                identity, self.tls, self.pool, config.data_path, source
+            )
             self._hints["server-keys"] = keys.hints
         self._promotion = Promotion()
         self.acl = self._token_resolver()

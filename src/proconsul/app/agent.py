@@ -124,7 +124,7 @@ class _Process:
             renewer = self._renewer(agent)
             await agent.start(services, checks)
             if renewer is not None:
-                _ = self._scope.supervise("certificate-renewal", renewer.run)
+                self._keep_credentials(agent, renewer)
             await self._serve_dns(agent)
             if not await self._serve_http(agent):
                 return self._exit_status
@@ -202,6 +202,13 @@ class _Process:
                 self._secure.renewed()
 
         return create_renewer(config, agent, reload)
+
+    def _keep_credentials(self, agent: Agent, renewer: CertificateRenewer) -> None:
+        from proconsul.app.agent_ca import create_rejoiner
+
+        rejoiner = create_rejoiner(self._config, agent, renewer)
+        _ = self._scope.supervise("certificate-renewal", renewer.run)
+        _ = self._scope.supervise("rejoin", partial(rejoiner.run, self._joining.lan_addresses))
 
     async def _serve_dns(self, agent: Agent) -> None:
         if self._config.addresses.dns:

@@ -11,11 +11,17 @@ from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
+from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
+from proconsul.enrolment.rejoining import Rejoiner
 from proconsul.enrolment.token_recovery.keeper import TokenKeeper, TokenUser
+from proconsul.rpc import methods
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Empty
 from proconsul.settings.agent import AgentConfig
 
 if TYPE_CHECKING:
+    from proconsul.agent.client import ClientCore
     from proconsul.app.server_core import ServerCore
 
 
@@ -42,6 +48,28 @@ def create_renewer(
         source,
         reload,
         issue,
+    )
+
+
+def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenewer) -> Rejoiner:
+    """Returns the part with which the machine regains the gossip keys."""
+    core = agent.core
+    server = cast("ServerCore", core).server if config.server else None
+
+    async def keys_as_leader() -> GossipKeys | None:
+        leads = server is not None and server.is_leader
+        return await core.call(methods.ENROLMENT_GOSSIP_KEYS, Empty()) if leads else None
+
+    async def introduce(to: Destination) -> None:
+        if server is not None:
+            await server.membership_exchange.call(to)
+        elif keys := cast("ClientCore", core).server_keys:
+            await keys.fetch(to)
+        await renewer.check_in(to)
+
+    port = config.ports.server
+    return Rejoiner(
+        config.datacenter, port, core.pool, core.lan, core.wan, keys_as_leader, introduce
     )
 
 

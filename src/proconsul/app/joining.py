@@ -4,22 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
-from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
-from proconsul.rpc import methods
-from proconsul.rpc.table import Empty
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.gossip import JoinSection
-
-if TYPE_CHECKING:
-    from proconsul.app.server_core import ServerCore
 
 
 class Joining:
@@ -35,8 +27,6 @@ class Joining:
 
     def start(self, core: AgentCore) -> None:
         """Join the LAN pool, and reach the other datacenters directly or through gateways."""
-        if self._config.agent_ca.enabled:
-            self._keep_joined(core)
         _ = self._scope.spawn("join-lan", self._join_lan(core.lan))
         if core.federation is None:
             if core.wan is not None:
@@ -51,23 +41,6 @@ class Joining:
                 self._scope,
             )
 
-    def _keep_joined(self, core: AgentCore) -> None:
-        from proconsul.enrolment.rejoining import Rejoiner
-
-        config = self._config
-
-        async def keys_as_leader() -> GossipKeys | None:
-            leads = config.server and cast("ServerCore", core).server.is_leader
-            return await core.call(methods.ENROLMENT_GOSSIP_KEYS, Empty()) if leads else None
-
-        async def configured() -> list[str]:
-            return list(await self.resolver().join_addresses(config.join_lan.retry_join))
-
-        rejoiner = Rejoiner(
-            config.datacenter, config.ports.server, core.pool, core.lan, core.wan, keys_as_leader
-        )
-        _ = self._scope.supervise("rejoin", partial(rejoiner.run, configured))
-
     def resolver(self) -> Resolver:
         """Returns the resolver of configured addresses, which is created at the first use."""
         if self._resolver is None:
@@ -75,6 +48,10 @@ class Joining:
 
             self._resolver = JoinResolver()
         return self._resolver
+
+    async def lan_addresses(self) -> list[str]:
+        """Returns what `retry_join` stands for now."""
+        return await self.resolver().join_addresses(self._config.join_lan.retry_join)
 
     async def _join_lan(self, pool: GossipPool) -> None:
         def tried() -> None:

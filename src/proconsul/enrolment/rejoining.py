@@ -43,11 +43,15 @@ class Rejoiner:
         lan: GossipPool,
         wan: GossipPool | None,
         keys_as_leader: Callable[[], Awaitable[GossipKeys | None]],
+        introduce: Callable[[Destination], Awaitable[None]],
     ) -> None:
-        """`keys_as_leader()` returns None unless this agent leads its datacenter."""
+        """`keys_as_leader()` returns None unless this agent leads its datacenter.
+
+        `introduce(server)` makes this machine and a server of its datacenter accept each other's keys.
+        """
         self._datacenter, self._rpc_port, self._connections = datacenter, rpc_port, connections
         self._lan, self._pools = lan, [pool for pool in (lan, wan) if pool is not None]
-        self._keys_as_leader = keys_as_leader
+        self._keys_as_leader, self._introduce = keys_as_leader, introduce
         for pool in self._pools:
             pool.refresh_keys = partial(self._refresh_keys, pool)
 
@@ -70,9 +74,8 @@ class Rejoiner:
 
     async def _refresh_keys(self, pool: GossipPool, member: str, address: Address) -> bool:
         """Asks a member that has refused our keys for its own. Returns True if they replaced ours."""
-        node, _, datacenter = (
-            ("", "", self._datacenter) if pool is self._lan else member.rpartition(".")
-        )
+        name = f".{self._datacenter}" if pool is self._lan else member
+        node, _, datacenter = name.rpartition(".")
         try:
             own = await self._keys_as_leader()
             if not datacenter or (own is None) != (datacenter == self._datacenter):
@@ -83,13 +86,15 @@ class Rejoiner:
                 return False
             for each in self._pools:
                 await each.replace_keys([b64decode(key) for key in theirs.keys])
-        except (ProconsulError, TimeoutError, ValueError) as error:
+        except (ProconsulError, OSError, ValueError) as error:
             log.debug("failed to get the gossip keys from %s: %s", datacenter, error)
             return False
         log.warning("the gossip keys did not fit, now using those of the servers of %s", datacenter)
         return True
 
     async def _fetch(self, to: Destination) -> GossipKeys:
+        if to.datacenter == self._datacenter:
+            await self._introduce(to)
         method, deadline = methods.ENROLMENT_GOSSIP_KEYS, asyncio.get_running_loop().time() + CALL_S
         return decode(
             await self._connections.rpc(to, method.name, encode(Empty()), deadline), GossipKeys

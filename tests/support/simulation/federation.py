@@ -235,7 +235,7 @@ class Federation:
         if not result and (
             remedy := re.search(r"`proconsul (machines revoke [^`]*)`", result.output)
         ):
-            self.server().run(remedy[1])
+            self.server().try_run(remedy[1])  # the lost datacenter does not confirm it
             result = machine.set_up(options)
         return result
 

@@ -32,7 +32,7 @@ from proconsul.domain.enrolment.machines import GATEWAY, token_kinds
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
-from proconsul.enrolment.machines import token_file
+from proconsul.enrolment.token_recovery import token_file
 from proconsul.federation.membership import restore
 from proconsul.federation.membership.protocol import Hello
 from proconsul.gossip import keyring_file

@@ -37,6 +37,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.dialer import Destination
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.wall_clock import until_clock_jumps
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -106,7 +107,7 @@ class CertificateRenewer:
         while True:
             try:
                 await self._rescue()
-                if index := await self._check_in():
+                if index := await self.check_in():
                     backoff.reset()
                     await self._wait(index)
             except (ProconsulError, OSError) as error:
@@ -137,8 +138,11 @@ class CertificateRenewer:
                     if (await self._call_servers(methods.AGENT_CA_TRUST, request)).index != index:
                         return
 
-    async def _check_in(self) -> int:
-        """Returns the CA's index, or 0 if something has changed that the agent still has to confirm."""
+    async def check_in(self, to: Destination | None = None) -> int:
+        """Returns the CA's index, or 0 if something has changed that the agent still has to confirm.
+
+        `to` is a server that gossip does not know. Raises `ProconsulError`, `OSError`.
+        """
         key = self._tls.key_pem
         request = SignedRequest(
             datacenter=self._datacenter,
@@ -147,9 +151,8 @@ class CertificateRenewer:
             is_due=not self._seconds_until(self._share),
             listing=self._listing,
         )
-        response = await self._call(
-            sign_request(request, self._tls.certificate_pem + self._tls.key_pem)
-        )
+        signed = sign_request(request, self._tls.certificate_pem + self._tls.key_pem)
+        response = await (self._call_without_certificate(to, signed) if to else self._call(signed))
         if response.certificate or response.trust != self._trust:
             await self._apply(response)
         if response.certificate or response.trust.step != request.step:
@@ -170,7 +173,12 @@ class CertificateRenewer:
             known = [server.destination for server in self._router.candidates(self._datacenter)]
             if not (others := [server for server in known if server.node != own]):
                 raise
-        to, deadline = self._rng.choice(others), asyncio.get_running_loop().time() + CALL_S
+        return await self._call_without_certificate(self._rng.choice(others), request)
+
+    async def _call_without_certificate(
+        self, to: Destination, request: SignedRequest
+    ) -> TrustResponse:
+        method, deadline = methods.AGENT_CA_RENEW, asyncio.get_running_loop().time() + CALL_S
         body = await self._without_certificate.call(to, method.name, encode(request), deadline)
         return decode(body, TrustResponse)
 

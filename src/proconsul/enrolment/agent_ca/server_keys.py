@@ -47,10 +47,11 @@ class ServerKeys:
         self._digest = ""
         """Of the last view that was accepted."""
         self._learning = asyncio.Lock()
-        self.hints = RoleHints(self._fetch, SERVERS_TAG)
+        self.hints = RoleHints(self.fetch, SERVERS_TAG)
         tls.servers.refusal = PeerAdmission(self._record, identity).refusal
 
-    async def _fetch(self, server: Destination, digest: str) -> None:
+    async def fetch(self, server: Destination, digest: str | None = None) -> None:
+        """Merges a server's list, unless `digest` is known. Raises `ProconsulError`, `TimeoutError`."""
         if digest == self._digest:
             return
         method, deadline = methods.AGENT_CA_SERVERS, asyncio.get_running_loop().time() + FETCH_S

@@ -14,7 +14,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import CLIENT
-from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.gossip.pool import GossipPool
@@ -56,10 +56,12 @@ class RecoveryGate:
         return Subsystem([], leader_routines=routines, loops={"recovery": self._follow_record})
 
     def check(self, method: Method | None, peer: PeerInfo | None) -> None:
-        """Raises `NoLeaderError` for a call that is withheld.
+        """Raises `DomainError` for a call that is withheld.
 
         `method` is None for a stream of another protocol, and `peer` for a call of this process.
         """
+        if peer and method is methods.ENROLMENT_GOSSIP_KEYS:
+            self._require_listed(peer)
         is_empty, name = self._context.is_empty, self._context.datacenter
         if not (is_empty or self._awaited) or (method and method.name.startswith("Status.")):
             return
@@ -71,6 +73,11 @@ class RecoveryGate:
                 f"{name} was set up from a snapshot, and waits up to {WAIT_S:g} s for"
                 f" {', '.join(self._awaited)}: start a gateway of {name}, and try again"
             )
+
+    def _require_listed(self, peer: PeerInfo) -> None:
+        """During an upgrade, a connection needs only a certificate, which a revoked machine may have."""
+        if all(row.key_id != peer.key_id for row in self._context.membership.current.members()):
+            raise PermissionDeniedError("only listed machines get the gossip keys")
 
     def _may_lead_outside(self, peer: PeerInfo) -> bool:
         """True for our servers and gateways, and for callers without a certificate, which may enrol one."""
