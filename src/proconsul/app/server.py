@@ -176,15 +176,6 @@ class Server:
             lambda: self.readiness.stall.duration_s,
         )
         self.gateway_publisher = FederationStateAntiEntropy(self.context)
-        self.status_reporter = StatusReporter(
-            self.context,
-            network,
-            self.routes,
-            self.tls,
-            self.federation,
-            self.gateway_publisher,
-            lambda: replicators_of(self.subsystems),
-        )
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
         self.membership_exchange = MembershipExchange(
@@ -193,6 +184,17 @@ class Server:
             self.routes,
             self.federation.dialer.for_probes() if self.federation else self._direct,
             self.role_exchange,
+            self.wan.keyring if self.wan else None,
+        )
+        self.status_reporter = StatusReporter(
+            self.context,
+            network,
+            self.routes,
+            self.tls,
+            self.federation,
+            self.gateway_publisher,
+            self.membership_exchange.with_other_gossip_key,
+            lambda: replicators_of(self.subsystems),
         )
         self.snapshots = Snapshots(
             self.context,

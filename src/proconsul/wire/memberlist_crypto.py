@@ -6,6 +6,7 @@ pads the plaintext with PKCS#7, version 1 does not. For streams, the 5-byte head
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -66,6 +67,11 @@ class Keyring:
     def keys(self) -> list[bytes]:
         """All keys, the primary first."""
         return [key for key, _ in self._ring]
+
+    @property
+    def fingerprints(self) -> tuple[str, ...]:
+        """Short hashes of `keys`, which may be shown."""
+        return tuple(hashlib.sha256(b"gossip key " + key).hexdigest()[:12] for key in self.keys)
 
     def add(self, key: bytes) -> None:
         """Adds a key. An existing one keeps its place. Raises `ConfigError`."""

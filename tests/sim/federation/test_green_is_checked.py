@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 from unittest import mock
 
@@ -125,3 +126,28 @@ def test_only_a_server_may_inspect_another_one(machines: list[Machine]) -> None:
         thief = Thief(machine)
         response = thief.call(t1, methods.STATUS_INSPECT, InspectRequest(), thief.identities[0])
         assert (response is not None) == may
+
+
+def test_the_remedy_for_a_deleted_gateway_token_works(federation: Federation) -> None:
+    s1, gw = federation.add_datacenter("dc1", s1="server", gw="gateway")
+    path = gw.config / "tokens/gateway"
+    accessor = s1.get("/v1/acl/token/self", path.read_text().strip())["AccessorID"]
+    s1.run(f"acl token delete -id {accessor}")
+    federation.sleep(10)
+    assert first_step(finding(s1, "machine-token")) == ("set-gateway-token", "dc1", ["gw"])
+    path.write_text(json.loads((gw.data / "machine-tokens.json").read_text())["secrets"]["gateway"])
+    gw.restart("gateway")
+    federation.until(s1.status)
+
+
+def test_the_remedy_works_if_the_gateways_of_both_sides_have_moved(
+    federation: Federation, machines: list[Machine]
+) -> None:
+    s1, t1, _ = machines
+    s1.move_gateway()
+    t1.move_gateway()
+    federation.sleep(30)
+    assert "set `primary_gateways`" in t1.status().output
+    (t1.config / "local.hcl").write_text(f'primary_gateways = ["{s1.public_address}:8443"]')
+    t1.restart()
+    federation.until(s1.status)

@@ -62,7 +62,8 @@ _TEXTS: dict[str, str] = {
     Action.RESTART_GATEWAY: "on {where}, run `systemctl restart proconsul-gateway`",
     Action.SET_GATEWAY_FLAG: "on {where}, set `{command}` in /etc/systemd/system/"
     "proconsul-gateway.service.d/10-setup.conf, and run `systemctl daemon-reload`",
-    Action.SET_GATEWAY_TOKEN: "on {where}, write the SecretID to /etc/proconsul/tokens/gateway",
+    Action.SET_GATEWAY_TOKEN: "on {where}, copy the secret `gateway` from machine-tokens.json in the data "
+    "directory to /etc/proconsul/tokens/gateway",
     Action.RUN_GATEWAY: "on {where}, restart the gateway as `{command}` "
     "(under systemd, by its unit proconsul-gateway)",
     Action.ADD_GATEWAY: "run `{command}`; on a new machine, run `proconsul setup -join -` with that line",
@@ -78,7 +79,7 @@ _TEXTS: dict[str, str] = {
     Action.SET_CLOCK: "on {where}, run `timedatectl set-ntp true`",
     Action.FREE_DISK: "on {where}, free space in the file system of the data directory, or enlarge it",
     Action.ALLOW_TCP: "allow TCP from {argv[0]} to {argv[1]}",
-    Action.RESTORE: "restore {datacenter} from a snapshot",
+    Action.RESTORE: "restore {datacenter} from a snapshot (docs/how-to/runbooks/lost-datacenter.md)",
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }

@@ -31,6 +31,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import LogDeduplicator
+from proconsul.wire.memberlist_crypto import Keyring
 
 log = logging.getLogger("proconsul.federation")
 
@@ -51,6 +52,7 @@ class MembershipExchange:
         routes: ServerRoutes,
         dialer: Dialer,
         roles: RoleExchange,
+        keyring: Keyring | None,
     ) -> None:
         self._context, self._membership = context, context.membership
         self._router, self._routes, self._dialer, self._roles = router, routes, dialer, roles
@@ -60,6 +62,12 @@ class MembershipExchange:
         self._refusals = LogDeduplicator()
         self.exchanged_at: dict[str, float] = {}
         """By datacenter: the loop's time of the last exchange in either direction."""
+        self._keyring, self._with_other_key = keyring, set[str]()
+
+    def with_other_gossip_key(self) -> set[str]:
+        """Returns the datacenters whose recent greeting shows that gossip with them cannot be decrypted."""
+        since = asyncio.get_running_loop().time() - INTERVAL_S - GREETING_S
+        return {name for name in self._with_other_key if self.exchanged_at[name] > since}
 
     async def run(self) -> None:
         """Keeps one task for each partner, until it is cancelled."""
@@ -157,6 +165,7 @@ class MembershipExchange:
             tuple(record.members(*name)),
             summary.digest,
             record.latest_endorsements(),
+            self._keyring.fingerprints if self._keyring else (),
         )
         async with asyncio.timeout(GREETING_S):
             hello = await session.greet(own, partial(self._authenticate, stream.peer))
@@ -164,6 +173,11 @@ class MembershipExchange:
             async with asyncio.timeout(TRANSFER_S):
                 await session.reconcile(summary, partial(self._learn, stream.peer, hello))
         self.exchanged_at[hello.datacenter] = asyncio.get_running_loop().time()
+        ours, theirs = own.gossip_keys, hello.gossip_keys
+        if ours and theirs and not (ours[0] in theirs and theirs[0] in ours):
+            self._with_other_key.add(hello.datacenter)
+        else:
+            self._with_other_key.discard(hello.datacenter)
 
     def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
         """Learns the roles too, because they decide whose rows are believed."""

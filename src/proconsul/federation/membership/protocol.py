@@ -38,6 +38,8 @@ class Hello(msgspec.Struct, frozen=True):
     digest: str
     endorsements: tuple[Endorsement, ...] = ()
     """The latest ones, in case the receiver's copy lacks the signer of `machines`."""
+    gossip_keys: tuple[str, ...] = ()
+    """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
 
 
 class Summary:

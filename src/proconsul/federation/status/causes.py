@@ -17,12 +17,15 @@ from msgspec.structs import replace
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError, AclNotFoundError, NoLeaderError
 from proconsul.domain.federation.remedies import (
+    NO_HELP,
     SECRET,
     Machines,
     Remedy,
     investigate,
+    provided,
     remedy_text,
     run,
+    wait,
 )
 from proconsul.federation.status.reports import Probe
 from proconsul.net import tls_errors as tls
@@ -245,7 +248,9 @@ def _of_tls(error: tls.TlsError, hop: DialStage, reason: str, gateway: str) -> F
     )
 
 
-def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
+def denied(
+    here: str, primary: str, access: str, reason: str, *, has_token: bool, is_managed: bool
+) -> Failure:
     """The primary does not allow our server `operator = "<access>"` on federation states."""
     wanted = f"a token of {primary} with {TOKEN_RULES}"
     if not has_token:
@@ -268,6 +273,8 @@ def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool
         *run(primary, "acl", "token", "create", "-policy-name", policy),
         *run(here, "acl", "set-agent-token", "replication", SECRET, machines=Machines.EVERY_SERVER),
     )
+    if is_managed:
+        steps = wait("a listed machine regains its tokens automatically") + provided(NO_HELP, steps)
     return Failure(DialStage.ACL, Cause.ACL, reason, steps)
 
 

@@ -234,7 +234,13 @@ class DatacenterStatus:
         server, nodes = self._server, [m.node for m in self._members]
         has_banners = bool(nodes) and all(m.serves_reports for m in self._members)
         diagnosis = Diagnosis(
-            server.node, server.datacenter, self._group, nodes, has_banners, direct
+            server.node,
+            server.datacenter,
+            self._group,
+            nodes,
+            has_banners,
+            direct,
+            self._name == server.primary_datacenter,
         )
         for gateway, outcome in () if self._is_own else self._through.items():
             at_home = home._through.get(gateway, ProbeOutcome()).failure
@@ -284,7 +290,9 @@ class DatacenterStatus:
             return failure
         join_error = server.join_errors.get(self._name, "")
         keys = faults.gossip_keys_differ(server.datacenter, self._name, server.primary_datacenter)
-        if is_error(join_error, GossipEncryptionError):
+        if self._name in server.with_other_gossip_key or is_error(
+            join_error, GossipEncryptionError
+        ):
             return keys
         if not (self._members or self._state) and self._name in server.applicants:
             reason = (

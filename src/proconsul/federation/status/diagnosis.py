@@ -114,6 +114,8 @@ class Diagnosis:
     """False if their gateways may be Consul's, so that the lack of a banner proves nothing."""
     direct: Sequence[tuple[Gateway, ProbeOutcome]]
     """The probes that went from this server straight to their gateways."""
+    is_primary: bool
+    """True if `theirs` are the primary's gateways."""
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
@@ -149,14 +151,23 @@ class Diagnosis:
 
     def _first_contact(self, gateway: Gateway) -> Remedy:
         name = self.theirs.datacenter
-        correct = Step(
-            Action.SET_PRIMARY_GATEWAYS, self.here, (), (WAN_ADDRESS,), Machines.EVERY_SERVER
-        )
         opening = allow_tcp(name, f"the servers of {self.here}", str(gateway))
         return (
             *look_there(name),
-            *provided(f"its gateway works there, but not at {gateway}", (correct,)),
+            self._new_address(str(gateway)),
             *provided("a firewall is closed", opening),
+        )
+
+    def _new_address(self, old: str) -> Step:
+        """If the gateways of both sides have moved, only an operator can bring the news."""
+        condition = f"the primary's gateway is not at {old} any more"
+        return Step(
+            Action.SET_PRIMARY_GATEWAYS,
+            self.here,
+            (),
+            (WAN_ADDRESS,),
+            Machines.EVERY_SERVER,
+            condition,
         )
 
     def _no_servers(self, failure: Failure) -> Failure:
@@ -202,6 +213,7 @@ class Diagnosis:
             )
             remedy = provided("you cannot tell which", look_there(theirs.datacenter))
             remedy += theirs.remedies(suspects, self.here)
+        remedy += (self._new_address(addresses),) if self.is_primary else ()
         cause = Cause.REMOTE_GATEWAY_UNREACHABLE
         return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
 

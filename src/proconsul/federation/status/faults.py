@@ -151,12 +151,14 @@ class GatewayGroup(Struct, frozen=True):
             else "was deleted or lacks service:write, so its routes are not updated any more"
         )
         service = self.rows[0].service.service if self.rows else MESH_GATEWAY
+        remedy = self.restart(new_token=True)
+        if not self.is_managed:  # an enrolled machine gets its own token again, which reaches less
+            remedy = run("", "acl", "token", "create", "-service-identity", service) + remedy
         return Failure(
             DialStage.SNI,
             Cause.GATEWAY_TOKEN,
             f"{self.name} runs, but its token {problem}",
-            run("", "acl", "token", "create", "-service-identity", service)
-            + self.restart(new_token=True),
+            remedy,
             gateway_of=self.datacenter,
         )
 

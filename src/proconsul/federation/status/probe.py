@@ -199,7 +199,13 @@ class FederationProber:
         primary, token = server.primary_datacenter, server.replication_token
         if datacenter != primary or server.datacenter == primary or server.locator is None:
             return None
-        refusal = partial(denied, server.datacenter, primary, has_token=bool(token))
+        refusal = partial(
+            denied,
+            server.datacenter,
+            primary,
+            has_token=bool(token),
+            is_managed=server.has_managed_ca,
+        )
         query = FederationStateQuery(datacenter=primary, target_datacenter=primary, token=token)
         _, read = await self.timed(server.call, methods.FEDERATION_STATE_GET, query)
         if read.failure is not None and read.failure.cause is Cause.ACL:

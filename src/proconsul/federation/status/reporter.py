@@ -62,10 +62,12 @@ class StatusReporter:
         tls: TlsContexts | None,
         federation: Federation | None,
         publisher: FederationStateAntiEntropy,
+        with_other_gossip_key: Callable[[], set[str]],
         replicators: Callable[[], Mapping[str, Replicator]],
     ) -> None:
         self._context, self._network, self._routes = context, network, routes
         self._federation, self._publisher, self._replicators = federation, publisher, replicators
+        self._with_other_gossip_key = with_other_gossip_key
         # It has its own counters, so that a diagnosis does not change the metrics.
         self._connect = GatewayConnect(tls, GatewayTraffic()) if federation and tls else None
         self._dial_backs: dict[tuple[str, str], SingleFlight[str]] = {}
@@ -152,6 +154,7 @@ class StatusReporter:
             connect=self._connect,
             is_silent=lambda datacenter: self._routes.outages.error(datacenter) is not None,
             join_errors=federation.join_errors if federation else {},
+            with_other_gossip_key=self._with_other_gossip_key(),
             applicants=federation.applicants() if federation else (),
             replication=None if identity.is_primary else replicator.status,
             replication_token=context.config.replication_token(),

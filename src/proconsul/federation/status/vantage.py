@@ -50,6 +50,7 @@ class Vantage:
     """Returns True if calls to a datacenter are not sent, because it did not answer earlier ones."""
     join_errors: Mapping[str, str]
     """Why this server cannot join a datacenter in the WAN pool."""
+    with_other_gossip_key: Collection[str]
     applicants: Sequence[str]
     """The datacenters that have lately tried to join the WAN pool through this server."""
     replication: ReplicationStatus | None

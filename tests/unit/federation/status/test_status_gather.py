@@ -97,6 +97,7 @@ class Looker:
             "is_silent": lambda datacenter: datacenter == self.silent,
             "join_errors": {},
             "applicants": (),
+            "with_other_gossip_key": (),
             "listed": (),
             "send": None,
             "is_quiet": False,

@@ -66,7 +66,7 @@ class Inspector:
         """Returns what this server would act on."""
         context, wan = self._context, self._network.gossip.wan
         record, identity = context.membership.refresh(), context.config.identity
-        keys = tuple(map(_fingerprint, wan.keyring.keys)) if wan and wan.keyring else ()
+        keys = wan.keyring.fingerprints if wan and wan.keyring else ()
         ended = sorted({*record.revocations, *record.roles.removed})
         return Beliefs(
             datacenter=identity.datacenter,
@@ -77,7 +77,7 @@ class Inspector:
             gateways=self._gateways(),
             roots=dict(self._roots()),
             gossip_keys=TrustedKeys(keys[0], keys) if keys else None,
-            revocations=_fingerprint("\n".join(ended).encode()),
+            revocations=hashlib.sha256("\n".join(ended).encode()).hexdigest(),
         )
 
     def _gateways(self) -> dict[str, tuple[str, ...]]:
@@ -157,7 +157,3 @@ class Inspector:
             )
             for reason, kinds in by_reason(found).items()
         ]
-
-
-def _fingerprint(data: bytes) -> str:
-    return hashlib.sha256(b"proconsul fingerprint " + data).hexdigest()[:12]

@@ -99,9 +99,13 @@ def _evaluate(
         )
     if check.bad_tokens:
         kinds = ", ".join(map(repr, check.bad_tokens))
+        remedy = wait("a listed machine regains its tokens automatically")
+        if check.bad_tokens == (GATEWAY,):  # an agent cannot change the token of its Envoy
+            actions = Action.SET_GATEWAY_TOKEN, Action.RESTART_GATEWAY
+            remedy = tuple(Step(action, datacenter, (node,)) for action in actions)
         yield Finding.MACHINE_TOKEN.row(
             f"these tokens of the machine {node} are unknown or lack their permissions: {kinds}",
-            wait("a listed machine regains its tokens automatically") + enrol,
+            remedy + enrol,
         )
     if check.bad_leaves:
         yield Finding.LEAF_INVALID.row(
