@@ -170,15 +170,20 @@ class _Machines:
 
     async def _commit(self, rows: list[ListedMachine], invitation: str) -> None:
         record, now_s = self._membership.refresh(), self._context.unix_ns() // 10**9
-        # A key's own row comes last. It marks the revocation as complete, so that a repetition does not
-        # revoke the signers that were made since.
-        pending = [row for row in rows if not record.revocation(Revoked.KEY, row.key_id)]
+        pending = [
+            row
+            for row in rows
+            if not (
+                record.revocation(Revoked.KEY, row.key_id)
+                and record.revocation(Revoked.MACHINE, row.enrolment_id)
+            )
+        ]
         revocations = [
             new for row in pending for new in revocations_of(record, row, now_s, m.REVOKED)
         ]
         if invitation:
             revocations.append(Revocation(Revoked.INVITATION, invitation, now_s))
-        await self._membership.commit(*sorted(revocations, key=lambda row: row.kind is Revoked.KEY))
+        await self._membership.commit(*revocations)
         await tokens.reconcile(self._context)
         if pending:
             log.warning(

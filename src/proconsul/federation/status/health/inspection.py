@@ -132,7 +132,9 @@ class Inspector:
                     ),
                 )
         state = context.store.metadata.get(AGENT_CA).value
-        if context.config.agent_ca.enabled and not (state and state.signers):
+        if context.config.agent_ca.enabled and not (
+            state and state.signer(state.trust.signing_root)
+        ):
             yield Finding.AUTHORITY_INVALID.row(
                 f"{name} has no signer for agents, so it renews no certificates",
                 automatic

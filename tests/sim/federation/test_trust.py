@@ -1,0 +1,132 @@
+"""The roots of the agents' CA never go back, and whatever missed a rotation returns by its key (ADR 21)."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.util import defaults
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.thief import Thief
+
+pytestmark = pytest.mark.slow
+
+
+def _bundle(machine: Machine) -> str:
+    return (machine.data / defaults.AGENT_CA_FILE).read_text()
+
+
+def _settles(federation: Federation) -> str:
+    """Waits until all machines work under one root, and returns that."""
+    machines = list(federation.machines.values())
+    federation.until(
+        lambda: (
+            federation.server().try_run("tls ca status") and len(set(map(_bundle, machines))) == 1
+        )
+    )
+    for machine in machines:
+        federation.until(
+            lambda machine=machine: machine.http("PUT", f"/v1/kv/a?dc={federation.primary}")
+        )
+    return _bundle(machines[0])
+
+
+def test_a_snapshot_from_before_a_rotation_changes_no_root(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server")
+    snapshot = federation.snapshot("dc1")
+    s1.run("tls ca rotate")
+    root = _bundle(s1)
+    s1.run(f"snapshot restore {snapshot}")
+    federation.add("dc1", "c1", "client")
+    assert _settles(federation) == root
+
+
+@pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.soak)])
+def test_a_datacenter_returns_after_it_has_missed_two_rotations(
+    federation: Federation, servers: int
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    dc2 = federation.add_datacenter(
+        "dc2", **{f"t{n}": "server" for n in range(servers)}, gw="gateway"
+    )
+    thief = Thief(dc2[0])
+    thief.identities.clear()
+    thief.invent("dc2", "ghost")
+    for machine in dc2:
+        machine.power_off()
+    for _ in range(2):
+        s1.run("tls ca rotate -skip dc2")
+    root = _bundle(s1)
+    assert not list(thief.attack(s1))
+    for machine in dc2:
+        machine.power_on()
+    assert _settles(federation) == root
+
+
+def test_two_primaries_that_have_both_rotated_agree_on_one_root(federation: Federation) -> None:
+    dc1 = federation.add_datacenter("dc1", s1="server,gateway")
+    dc2 = federation.add_datacenter("dc2", t1="server,gateway")
+    federation.cut(dc1, dc2)
+    federation.cut(dc2, dc1)
+    federation.promote("dc2", force=True)
+    dc1[0].run("tls ca rotate -skip dc2")
+    dc2[0].run("tls ca rotate -skip dc1")
+    roots = set(map(_bundle, dc1 + dc2))
+    federation.heal()
+    assert _settles(federation) in roots
+
+
+def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    federation.add_datacenter("dc2", t1="server,gateway")
+    snapshot = federation.snapshot("dc1")
+    s1.run("tls ca rotate")
+    root = _bundle(s1)
+    s1.lose_state()
+    federation.recover("dc1", snapshot)
+    assert _settles(federation) == root
+    federation.add("dc1", "c1", "client")
+
+
+def test_the_operator_replaces_a_root_whose_keys_are_all_lost(federation: Federation) -> None:
+    s1, _ = federation.add_datacenter("dc1", s1="server", c1="client")
+    snapshot = federation.snapshot("dc1")
+    s1.run("tls ca rotate")
+    root = _bundle(s1)
+    s1.lose_state()
+    federation.recover("dc1", snapshot)
+    federation.until(lambda: "proconsul tls ca rotate" in s1.status().output)
+    assert _bundle(s1) == root
+    s1.run("tls ca rotate")
+    assert _settles(federation) != root
+
+
+@pytest.mark.soak
+def test_a_former_primary_accepts_the_servers_that_its_successor_has_enrolled(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    s1.power_off()
+    federation.promote("dc2", force=True)
+    t1.run("tls ca rotate -skip dc1")
+    snapshot = federation.snapshot("dc2")
+    t1.lose_disk()
+    federation.recover("dc2", snapshot)
+    s1.power_on()
+    _settles(federation)
+
+
+@pytest.mark.soak
+def test_three_founders_meet_although_the_first_knows_no_other(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1="server,gateway")
+    line = federation.invite("dc2", "-servers 3")
+    machines = [
+        federation.machine("dc2", "gw", "gateway"),
+        *(federation.machine("dc2", f"t{n}", "server") for n in range(3)),
+    ]
+    for machine in machines:
+        assert machine.set_up(f"-join {line}")
+    _settles(federation)
