@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -147,22 +146,12 @@ def test_a_datacenter_that_was_off_until_all_certificates_expired_comes_back(
         measured("a client writes again", lambda: world.api(client).kv_put("a", "b"), SLOW_S)
 
 
-def test_a_skipped_datacenter_returns_by_inviting_its_servers_again(
-    tmp_path: Path, packages: Path
-) -> None:
+def test_a_skipped_datacenter_returns_by_itself(tmp_path: Path, packages: Path) -> None:
     with guided_federation(tmp_path, packages) as guide:
         first, servers = guide.machines["s1"], ("t1", "t2", "t3")
         for name in servers:
             guide.machines[name].types("systemctl stop proconsul", SLOW_S)
         assert "dc2 does not answer" in first.types("proconsul tls ca rotate -skip dc2", SLOW_S)
-        invitation = guide.invite("proconsul federation invite dc2 -role server")
-        for name in servers:
-            join = f"proconsul setup -join - -force -no-start <<< {invitation}"
-            refusal, _ = guide.machines[name].tries(join, SLOW_S)
-            release = re.search(r"`(proconsul acl token delete .*?)`", refusal)
-            assert release, refusal
-            first.types(release[1])
-            guide.machines[name].types(join, SLOW_S)
         for name in servers:
             guide.machines[name].types("systemctl enable --now --no-block proconsul")
         until_seen(first, "proconsul tls ca status", "confirmed: 11$", SLOW_S)

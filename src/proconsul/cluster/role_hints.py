@@ -44,8 +44,12 @@ class RoleHints:
         for member in event.members:
             self._pending.pop(member.name, None)
             if is_alive and self._tag in member.tags and (server := server_of(member)):
-                self._pending[member.name] = server.destination, member.tags[self._tag]
-                self._added.set()
+                self.add(member.name, server.destination, member.tags[self._tag])
+
+    def add(self, name: str, server: Destination, digest: str) -> None:
+        """Notes a reason to ask a server. It replaces an earlier one of that name."""
+        self._pending[name] = server, digest
+        self._added.set()
 
     async def run(self) -> None:
         """Fetches until it is cancelled."""

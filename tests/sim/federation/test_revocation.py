@@ -52,7 +52,8 @@ def test_a_secondarys_signer_creates_no_identity(federation: Federation) -> None
     assert not [*thief.attack(s1), *thief.attack(t1)]
     assert not _presents_forged_row(thief, s1)
 
-    s1.run("federation remove -force dc2")
+    t1.power_off()
+    federation.until(lambda: s1.try_run("federation remove dc2"))
     s1.run("tls ca rotate")
     thief.identities.append(own)
     assert not list(thief.attack(s1))

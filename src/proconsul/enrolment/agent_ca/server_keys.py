@@ -1,11 +1,13 @@
 """Keeps a client agent's list of its servers' keys current, and refuses all other servers (ADR 38).
 
-The client asks each server whose tag announces news, so a revoked server cannot withhold its revocation.
+The client asks each server whose tag announces news, so a revoked server cannot withhold its revocation. It
+also asks each server whose key it has just refused, which then presents its row.
 """
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -17,6 +19,7 @@ from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.domain.base import decode, encode
 from proconsul.domain.federation.membership import Membership
+from proconsul.net.stream import PeerInfo
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsUnlistedError
 from proconsul.pki.agent_listings import vouched
@@ -26,6 +29,7 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 
@@ -47,13 +51,31 @@ class ServerKeys:
         self._digest = ""
         """Of the last view that was accepted."""
         self._learning = asyncio.Lock()
-        self.hints = RoleHints(self.fetch, SERVERS_TAG)
-        tls.servers.refusal = PeerAdmission(self._record, identity).refusal
+        self.hints = RoleHints(self._follow_hint, SERVERS_TAG)
+        self._enforce()
 
-    async def fetch(self, server: Destination, digest: str | None = None) -> None:
-        """Merges a server's list, unless `digest` is known. Raises `ProconsulError`, `TimeoutError`."""
-        if digest == self._digest:
-            return
+    def _enforce(self) -> None:
+        admission = PeerAdmission(self._record, self._identity)
+        known = {row.key_id for row in self._record.machines.values()}
+
+        def refusal(peer: PeerInfo) -> str:
+            if (reason := admission.refusal(peer)) and peer.key_id not in known:
+                server = Destination(self._identity.datacenter, "", peer.address)
+                self.hints.add(host_port(peer.address), server, "")
+            return reason
+
+        self._tls.servers.refusal = refusal
+        self._pool.refuse(refusal)
+
+    async def _follow_hint(self, server: Destination, digest: str) -> None:
+        if not digest:
+            with suppress(ProconsulError, TimeoutError):  # the next refusal asks again
+                await self.fetch(server)
+        elif digest != self._digest:
+            await self.fetch(server)
+
+    async def fetch(self, server: Destination) -> None:
+        """Merges a server's list. Raises `ProconsulError`, `TimeoutError`."""
         method, deadline = methods.AGENT_CA_SERVERS, asyncio.get_running_loop().time() + FETCH_S
         context = self._tls.for_introductions()
         body, peer = await self._caller.call_with(
@@ -75,9 +97,7 @@ class ServerKeys:
             # The revoked server may have named further servers and signers.
             known = Membership(known.roles, revocations=known.revocations)
         self._record = record = replace(known.merged(view), endorsements={})
-        admission = PeerAdmission(record, self._identity)
-        self._tls.servers.refusal = admission.refusal
-        self._pool.refuse(admission.refusal)
+        self._enforce()
         if record != self._saved:
             try:
                 await asyncio.to_thread(membership_file.write, self._data_dir, record)

@@ -132,13 +132,15 @@ class Inspector:
                     ),
                 )
         state = context.store.metadata.get(AGENT_CA).value
+        roots = context.membership.current.trust.roots[-1:]
         if context.config.agent_ca.enabled and not (
-            state and state.signer(state.trust.signing_root)
+            state and state.signers and all(map(state.signer, roots))
         ):
             yield Finding.AUTHORITY_INVALID.row(
                 f"{name} has no signer for agents, so it renews no certificates",
                 automatic
-                + provided("its servers have lost their state", (Step(Action.RESTORE, name),)),
+                + provided("its servers have lost their state", (Step(Action.RESTORE, name),))
+                + provided(NO_HELP, remedies.run("", "tls", "ca", "rotate")),
             )
 
     async def _machines(self, is_quiet: bool) -> list[Probe]:

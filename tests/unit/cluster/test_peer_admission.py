@@ -1,0 +1,52 @@
+"""A certificate counts only with the key, the names and the role of a listed machine."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.cluster.peer_admission import PeerAdmission
+from proconsul.domain.federation import membership as m
+from proconsul.domain.federation.roles import Roles
+from proconsul.net.stream import PeerInfo
+from tests.support.server_support import identity
+
+WEB = m.ListedMachine("dc2", "web", "key", "enrolment", ("client",))
+URI = "proconsul://agent/dc2/client/Web"
+PEER = PeerInfo(("10.0.0.1", 1), ("client.dc2.consul", "localhost"), uris=(URI,), key_id="key")
+
+
+def refusal(peer: PeerInfo, *rows: m.Row, at: str = "dc1") -> str:
+    return PeerAdmission(m.Membership.of(WEB, *rows), identity("s1", datacenter=at)).refusal(peer)
+
+
+@pytest.mark.parametrize(
+    "forged",
+    [
+        {"key_id": "other"},
+        {"key_id": ""},
+        {"uris": ()},
+        {"uris": (URI, URI.replace("client", "server"))},
+        {"uris": (URI.replace("Web", "db"),)},
+        {"uris": (URI.replace("client", "server"),), "dns_names": ("server.dc2.consul",)},
+        {"uris": (URI.replace("dc2", "dc9"),), "dns_names": ()},
+        {"dns_names": ("client.dc2.consul", "server.dc1.consul")},
+        {"dns_names": ("*.dc1.consul",)},
+    ],
+)
+def test_a_signer_gives_a_listed_key_no_other_name_or_role(forged: dict[str, object]) -> None:
+    assert not refusal(PEER, m.UNLISTED_KEYS)
+    assert refusal(replace(PEER, **forged), m.UNLISTED_KEYS)
+
+
+def test_during_an_upgrade_an_unlisted_key_counts_but_a_revoked_one_does_not() -> None:
+    revoked = m.Revocation(m.Revoked.KEY, "key")
+    assert not refusal(replace(PEER, key_id="other"), revoked)
+    for uri in (URI, URI.replace("Web", "db")):
+        assert "is revoked" in refusal(replace(PEER, uris=(uri,)), revoked)
+
+
+def test_the_machines_of_a_removed_datacenter_stay_out_when_its_name_returns() -> None:
+    for count in (1, 2):
+        assert refusal(PEER, m.UNLISTED_KEYS, Roles(removals={"dc2": count}))
+    assert not refusal(PEER, m.UNLISTED_KEYS, Roles(removals={"dc2": 1}), at="dc2")
