@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
 
 from msgspec import json
 from msgspec.structs import replace
@@ -29,6 +28,12 @@ def client_view(record: Membership, datacenter: str) -> Membership:
     return Membership.of(record.roles, *trust, *servers, *revocations)
 
 
-def digest_of(rows: Mapping[str, str]) -> str:
-    """Returns a short hash of an encoded view."""
-    return hashlib.sha256(json.encode(sorted(rows.items()))).hexdigest()[:24]
+def digest_of(view: Membership) -> str:
+    """Returns a short hash of all that decides which servers a client accepts."""
+    facts = (
+        sorted(view.machines),
+        sorted(view.revocations),
+        view.valid_signers(),
+        view.roles.removals,
+    )
+    return hashlib.sha256(json.encode(facts)).hexdigest()[:24]

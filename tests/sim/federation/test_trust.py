@@ -63,14 +63,21 @@ def test_a_datacenter_returns_after_it_has_missed_two_rotations(
     assert _settles(federation) == root
 
 
-def test_two_primaries_that_have_both_rotated_agree_on_one_root(federation: Federation) -> None:
+@pytest.mark.parametrize(
+    "ahead",
+    ["s1", pytest.param("t1", marks=pytest.mark.soak), pytest.param("", marks=pytest.mark.soak)],
+)
+def test_two_primaries_that_have_both_rotated_agree_on_one_root(
+    federation: Federation, ahead: str
+) -> None:
     dc1 = federation.add_datacenter("dc1", s1="server,gateway")
     dc2 = federation.add_datacenter("dc2", t1="server,gateway")
     federation.cut(dc1, dc2)
     federation.cut(dc2, dc1)
     federation.promote("dc2", force=True)
-    dc1[0].run("tls ca rotate -skip dc2")
-    dc2[0].run("tls ca rotate -skip dc1")
+    for name, other in (("s1", "dc2"), ("t1", "dc1")):
+        for _ in range(2 if name == ahead else 1):
+            federation[name].run(f"tls ca rotate -skip {other}")
     roots = set(map(_bundle, dc1 + dc2))
     federation.heal()
     assert _settles(federation) in roots

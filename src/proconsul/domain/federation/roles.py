@@ -67,7 +67,7 @@ class Roles(Struct, frozen=True):
     def issuers(self, primary: str) -> set[str]:
         """Returns `primary`, and the datacenters that were the primary in their present incarnation."""
         terms = [(row.primary, row.removals) for row in self.history]
-        terms += [(row.previous, 0) for row in self.history]
+        terms += [(name, 0) for name in self.primaries if self.history]
         return {primary} | {name for name, count in terms if self.removals.get(name, 0) == count}
 
     def promoted(self, promotion: Promotion) -> Roles:

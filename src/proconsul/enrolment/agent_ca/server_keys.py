@@ -81,15 +81,14 @@ class ServerKeys:
         body, peer = await self._caller.call_with(
             context, server, method.name, encode(Empty()), deadline
         )
-        rows = decode(body, method.response)
-        view = Membership.decode(rows)
+        view = Membership.decode(decode(body, method.response))
         async with self._learning:
             # Any datacenter may have been promoted while this client had no server.
             proved = await compute(vouched, self._record, view, None)
             if reason := PeerAdmission(self._record.merged(proved), self._identity).refusal(peer):
                 raise TlsUnlistedError(reason)
             await self._learn(view)
-            self._digest = digest_of(rows)
+            self._digest = digest_of(view)
 
     async def _learn(self, view: Membership) -> None:
         known = self._record

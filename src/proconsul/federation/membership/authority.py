@@ -57,17 +57,17 @@ def _introduced(context: ServerContext, hello: Hello) -> Membership:
 def credible(context: ServerContext, sender: Hello, rows: Membership) -> Membership:
     """Returns the rows that an authenticated server may report.
 
-    The servers of the primary and of this datacenter are believed. Any other speaks for its own machines
-    and signers, and needs a primary's signature for the rest. Revocations and the hashes of new tokens
-    grant nothing, and always count.
+    The servers of this datacenter and of primaries are believed. That includes a former one, which may have
+    acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
+    for the rest. Revocations and the hashes of new tokens grant nothing, and always count.
     """
     if not context.config.agent_ca.enabled:
         return Membership(datacenters=rows.datacenters)
     from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
 
     record, name = context.membership.current, sender.datacenter
-    primary = context.config.identity.primary_datacenter
-    if name in (primary, context.datacenter):
+    issuers = record.roles.issuers(context.config.identity.primary_datacenter)
+    if name in issuers or name == context.datacenter:
         return rows
     incarnation = record.roles.incarnation(name)
     own = replace(
@@ -81,4 +81,4 @@ def credible(context: ServerContext, sender: Hello, rows: Membership) -> Members
             if row.datacenter == name and row.incarnation <= incarnation
         },
     )
-    return own.merged(vouched(record.merged(own), rows, record.roles.issuers(primary)))
+    return own.merged(vouched(record.merged(own), rows, issuers))

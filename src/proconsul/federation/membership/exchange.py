@@ -126,12 +126,15 @@ class MembershipExchange:
 
     def _remote_partners(self) -> set[Destination]:
         context, record = self._context, self._membership.current
-        names = {*record.datacenters, *self._router.datacenters()} - record.roles.removed
+        recorded = {*record.datacenters}
+        if record.is_strict:  # the primary admits no other protocol until it has our row
+            recorded.add(context.config.identity.primary_datacenter)
+        names = recorded.union(self._router.datacenters()) - record.roles.removed
         partners = set()
         for name in names - {context.datacenter}:
-            known = self._router.servers(name)
+            known = self._router.candidates(name)
             capable = [row.destination for row in known if row.has(Capability.MEMBERSHIP)]
-            is_recorded = name in record.datacenters and (self._is_managed or not known)
+            is_recorded = name in recorded and (self._is_managed or not known)
             if not context.config.federates_through_gateways:
                 partners.update(capable[:1])
             elif capable or is_recorded:

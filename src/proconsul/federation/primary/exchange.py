@@ -117,7 +117,7 @@ class RoleExchange:
         while True:
             record = self._membership.current
             if self._context.config.agent_ca.enabled:
-                digest = digest_of(client_view(record, self._identity.datacenter).encode())
+                digest = digest_of(client_view(record, self._identity.datacenter))
                 if (tags := gossip.lan.local().tags).get(SERVERS_TAG) != digest:
                     await gossip.lan.set_tags({**tags, SERVERS_TAG: digest})
             if advertised == self._membership.roles:
