@@ -137,3 +137,17 @@ def test_three_founders_meet_although_the_first_knows_no_other(federation: Feder
     for machine in machines:
         assert machine.set_up(f"-join {line}")
     _settles(federation)
+
+
+@pytest.mark.soak
+def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Federation) -> None:
+    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    snapshot, root = federation.snapshot("dc1"), _bundle(s1)
+    c1.power_off()
+    s1.run("tls ca rotate -detach")
+    federation.until(lambda: _bundle(s1) != root)
+    s1.lose_state()
+    federation.recover("dc1", snapshot)
+    federation.until(lambda: "proconsul tls ca rotate" in s1.status().output)
+    s1.run("tls ca rotate")
+    assert _settles(federation) != root

@@ -11,7 +11,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.reports import decode_report
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, strings_flag
-from proconsul.domain.enrolment.agent_ca import Awaited, RotationStatus
+from proconsul.domain.enrolment.agent_ca import NO_SIGNER, Awaited, RotationStatus
 
 PATH = "/v1/operator/agent-ca"
 POLL_S = 0.5
@@ -86,7 +86,10 @@ def rotate(parsed: Parsed) -> None:
                 raise CommandError("the root has just changed; see `proconsul tls ca status`")
             out("The rotation has started. It continues if this command is interrupted.")
         else:
-            client.put(f"{PATH}/rotate", query={"skip": skip})
+            is_lost = any(row.reason == NO_SIGNER for row in status.waiting)
+            if skip or is_lost:
+                query = {"replaces": status.roots[-1] if is_lost else "", "skip": skip}
+                client.put(f"{PATH}/rotate", query=query)
             out("Resuming the rotation that is in progress.")
     if parsed["detach"]:
         return

@@ -279,6 +279,10 @@ class Progress(GoStruct, frozen=True):
     """Nodes that have left or are revoked. Nobody waits for them."""
 
 
+NO_SIGNER = "has no signer; restore a snapshot that has one, or run `proconsul tls ca rotate`"
+"""The reason of `Awaited` if no datacenter has a key under the newest root."""
+
+
 class Awaited(GoStruct, frozen=True):
     """A datacenter (`dc2`) or an agent (`dc2/web1`) that has not confirmed the phase."""
 

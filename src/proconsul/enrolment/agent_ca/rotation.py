@@ -12,6 +12,7 @@ import logging
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import (
+    NO_SIGNER,
     Awaited,
     Phase,
     Progress,
@@ -35,7 +36,6 @@ log = logging.getLogger("proconsul.agent_ca")
 
 POLL_S = 1.0
 PROGRESS_S = 5.0
-_NO_SIGNER = "has no signer; restore a snapshot that has one, or run `proconsul tls ca rotate`"
 
 
 class Rotation:
@@ -173,7 +173,7 @@ def _evaluate(trust: Trust, reports: dict[str, Progress | str]) -> RotationStatu
                 for node, status in report.waiting
             )
         elif not any(_can_sign(trust, other) for other in reports.values()):
-            missing.append(Awaited(datacenter, _NO_SIGNER))
+            missing.append(Awaited(datacenter, NO_SIGNER))
         elif report.trust.progress <= trust.progress:
             missing.append(Awaited(datacenter, "has not copied this phase; see its leader's log"))
     return RotationStatus(
