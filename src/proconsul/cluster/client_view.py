@@ -24,8 +24,8 @@ def client_view(record: Membership, datacenter: str) -> Membership:
         for row in record.revocations.values()
         if row.kind is Revoked.SIGNER or row.subject in subjects
     )
-    trust = record.trust.pruned(), *record.latest_endorsements()
-    return Membership.of(record.roles, *trust, *servers, *revocations)
+    trust, endorsements = record.trust.pruned(), record.latest_endorsements()
+    return Membership.of(record.roles, trust, *endorsements, *servers, *revocations)
 
 
 def digest_of(view: Membership) -> str:

@@ -81,7 +81,7 @@ class ServerKeys:
         body, peer = await self._caller.call_with(
             context, server, method.name, encode(Empty()), deadline
         )
-        view = Membership.decode(decode(body, method.response))
+        view = Membership.decode(decode(body, dict[str, str]))
         async with self._learning:
             # Any datacenter may have been promoted while this client had no server.
             proved = await compute(vouched, self._record, view, None)

@@ -40,11 +40,12 @@ from proconsul.domain.federation.membership import (
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.agent_proofs import AgentCertificate
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import Steps, run_steps
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
 from proconsul.state.table import TOKENS
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
 from proconsul.wire.gotime import decode_time
 
 log = logging.getLogger("proconsul.agent_ca")
