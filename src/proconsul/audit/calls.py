@@ -101,6 +101,7 @@ class RpcAudit:
         finally:
             if event.is_wanted:
                 if request is None:
+                    event.object = {"rpc": method.name}
                     self._note_undecoded(event, body)
                 elif event.is_routine:
                     event.principal = self.log.identify(getattr(request, "token", ""))

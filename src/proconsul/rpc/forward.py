@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias, cast
 
 import msgspec
 from msgspec import Struct
@@ -212,12 +212,18 @@ class Forwarder:
         """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
         endpoint = self._table.find(name)
-        if self.gate is not None:
-            self.gate(endpoint.method, peer)
-        if endpoint.method.access is Access.SERVERS:
-            self._require_server(peer)
-        self._server.request_limits.admit(endpoint.method, peer.address)
         respond = partial(self._respond, endpoint, peer)
+        try:
+            if self.gate is not None:
+                self.gate(endpoint.method, peer)
+            if endpoint.method.access is Access.SERVERS:
+                self._require_server(peer)
+        except ProconsulError as error:
+            if self.interceptor is None:
+                raise
+            refuse = partial(_refuse, error)  # the audit log records refused peers, too
+            return await self.interceptor(endpoint.method, body, peer, refuse, respond)
+        self._server.request_limits.admit(endpoint.method, peer.address)
         if self.interceptor is not None:
             admit = partial(self._admission.admit, endpoint.method, body, peer.address[0])
             return await self.interceptor(endpoint.method, body, peer, admit, respond)
@@ -531,3 +537,7 @@ class Forwarder:
             calls.discard(superseded)
             if not calls and self._in_flight.get(leader) is calls:
                 del self._in_flight[leader]
+
+
+def _refuse(error: ProconsulError, _respond: object) -> NoReturn:
+    raise error
