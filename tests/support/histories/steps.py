@@ -1,4 +1,4 @@
-"""The steps of a history. Each raises `AssertionError` if it is refused or impossible, which is no failure."""
+"""The steps of a history. One that is refused or impossible raises `AssertionError`."""
 
 from __future__ import annotations
 

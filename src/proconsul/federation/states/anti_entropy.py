@@ -30,6 +30,7 @@ from proconsul.federation.states.recorded import (
     is_permanent,
     newer_states,
     recorded_state,
+    removed_state,
 )
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -225,6 +226,9 @@ async def route_by_record(context: ServerContext) -> None:
         states = newer_states(record, store, with_missing=is_managed)
         if state := next((row for row in states if row.datacenter != context.datacenter), None):
             await commit_state(context, FEDERATION_UPSERT, state)
+        elif is_managed and (state := removed_state(record, store, context.datacenter)):
+            # Replication skips a deletion that arrives before the news of the removal.
+            await commit_state(context, FEDERATION_DELETE, state)
         else:
             await _next_change(context, record, store.federation.all().watch)
 

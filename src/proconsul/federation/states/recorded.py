@@ -57,3 +57,9 @@ def newer_states(record: Membership, store: Store, *, with_missing: bool) -> lis
         if is_outdated(record, stored) if stored else with_missing:
             found.append(recorded_state(record, name))
     return [state for state in found if state is not None]
+
+
+def removed_state(record: Membership, store: Store, own: str) -> FederationState | None:
+    """Returns a state that the store still has of a removed datacenter other than `own`."""
+    stored = (store.federation.get(name).value for name in sorted(record.roles.removed - {own}))
+    return next(filter(None, stored), None)

@@ -123,6 +123,13 @@ class PooledConnection:
         self.last_used = now
         """When the last call ended."""
         self.loop = asyncio.get_running_loop()
+        self._opened_at = self.session.core.data_at
+        self.refusals_before = 0
+
+    @property
+    def refusals(self) -> int:
+        """How many connections in a row, up to this one, have received no data."""
+        return 0 if self.session.core.data_at > self._opened_at else self.refusals_before + 1
 
     @property
     def usable(self) -> bool:

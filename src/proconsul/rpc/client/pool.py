@@ -22,6 +22,7 @@ from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
 from proconsul.rpc.etag import TaggedRead
 from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, policy_of
+from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
@@ -40,6 +41,9 @@ beyond 4,096, and it also counts those that are idle or being closed."""
 IDLE_STREAMS_MAX = 32
 """Idle streams that one connection keeps for later calls."""
 DIAL_TIMEOUT_S = 10.0
+REFUSALS_MAX, REFUSED_PAUSE_S = 3, (0.02, 2.0)
+"""In TLS 1.3, a dial succeeds before the server refuses our certificate. After so many such connections,
+dials wait with backoff, or each retry of a revoked agent's queries would cost the server a handshake."""
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""
 WINDOWS_BYTES_MAX = 64 << 20
@@ -76,7 +80,8 @@ class ConnectionPool:
         self._dialer, self._metrics, self._idle_s = dialer, metrics, idle_s
         self._on_reconnected = on_reconnected
         self._connections: dict[ConnectionKey, PooledConnection] = {}
-        self._broken: dict[ConnectionKey, None] = {}
+        self._broken: dict[ConnectionKey, int] = {}
+        """The `refusals` of connections that broke."""
         self._retired: list[PooledConnection] = []
         self._dials: dict[ConnectionKey, asyncio.Task[PooledConnection | ProconsulError]] = {}
         self._scope = TaskScope("rpc-pool")
@@ -285,8 +290,13 @@ class ConnectionPool:
         return result
 
     async def _dial_shared(self, key: ConnectionKey) -> PooledConnection | ProconsulError:
+        last = self._connections.get(key)
+        refusals = last.refusals if last else self._broken.get(key, 0)
         try:
+            if refusals > REFUSALS_MAX:
+                await Backoff(*REFUSED_PAUSE_S, failures=refusals - REFUSALS_MAX).wait()
             connection = await self._dial(key[0])
+            connection.refusals_before = refusals
         except ProconsulError as error:
             return error  # returned, not raised, so that the scope does not log a crashed task
         else:
@@ -349,5 +359,5 @@ class ConnectionPool:
                     if self._connections.get(key) is connection:
                         del self._connections[key]
                         if not idle and len(self._broken) < BROKEN_MAX:
-                            self._broken[key] = None
+                            self._broken[key] = connection.refusals
                     await connection.aclose()
