@@ -177,6 +177,8 @@ class Operator:
                 machine.restart(action.removeprefix("restart-"))
             case "enrol":
                 self.enrol(machine)
+            case "restore":
+                self._ledger.lost[machine.datacenter] = 0
             case "set-primary-gateways":
                 primary = self._federation.of(self._federation.primary)
                 listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)

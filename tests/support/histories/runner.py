@@ -16,8 +16,8 @@ from tests.support.simulation.federation import Federation, simulate
 
 log = logging.getLogger("proconsul.simulation")
 
-HEALING_S = 150
-"""How long the operator waits before each round of remedies. Anti-entropy alone may take two minutes."""
+HEALING_S = 65
+"""How long the operator waits before each round of remedies."""
 ROUNDS = 3
 SPREAD_S = 5
 """In a healthy federation, every server knows of an expulsion after this time."""
@@ -134,19 +134,16 @@ class _Run:
     def finish(self) -> None:
         self._note("the faults end")
         self._operator.end_faults()
-        for number in range(ROUNDS):
-            if not (problem := self._wait_until_healthy()):
-                return
-            status = _problem(invariants.status_is_green, self._ledger)
-            assert status, f"the status is green, but {problem}"
-            before = len(self._operator.remedies)
-            self._operator.follow_remedies(is_first=not number)
-            self._note(
-                f"{problem.splitlines()[0]:.200}; remedies: {self._operator.remedies[before:]}"
-            )
-            if len(self._operator.remedies) == before:
-                break
-        raise AssertionError(f"no remedy helps: {problem}\n{status if status != problem else ''}")
+        remedies, rounds = self._operator.remedies, 0
+        while problem := self._wait_until_healthy():
+            status, before = _problem(invariants.status_is_green, self._ledger), len(remedies)
+            if status and rounds < ROUNDS:
+                self._operator.follow_remedies(is_first=not rounds)
+            self._note(f"{problem.splitlines()[0]:.200}; remedies: {remedies[before:]}")
+            if rounds and len(remedies) == before:
+                assert status, f"the status is green, but {problem}"
+                raise AssertionError(f"no remedy helps: {problem}\n{status.removeprefix(problem)}")
+            rounds += 1
 
     def _wait_until_healthy(self) -> str:
         """Returns the problem that remains, or ""."""

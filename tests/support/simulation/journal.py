@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
 
+from proconsul.util.errors import ProconsulError
 from tests.support.simulation.kernel import current
 
 
@@ -22,7 +23,7 @@ class Journal(logging.Handler):
         self._clock = clock
         self.lines: list[str] = []
         self.crashes: list[str] = []
-        """The lines with a traceback, which mean that a task or a callback failed unexpectedly."""
+        """The lines about exceptions that only a bug can cause."""
 
     @contextmanager
     def recording(self) -> Iterator[None]:
@@ -44,7 +45,8 @@ class Journal(logging.Handler):
             f"{self._clock():8.3f} {machine:4} {record.levelname} {source}: {self.format(record)}"
         )
         self.lines.append(line)
-        if record.exc_info and record.levelno >= logging.ERROR:
+        error = record.exc_info[1] if record.exc_info else None
+        if error and not isinstance(error, ProconsulError | OSError):
             self.crashes.append(line)
 
     def summary(self, count: int = 30) -> str:
