@@ -143,7 +143,7 @@ class Rotation:
             self._context.datacenter,
             *(row.datacenter for row in trust.signers if not row.revoked),
         }
-        known |= {row.datacenter for row in record.members() if row.is_server}
+        known |= set(filter(record.datacenter, record.datacenters))
         names = sorted(known - record.roles.removed)
         return dict(zip(names, await run_concurrently("progress", map(ask, names)), strict=True))
 
