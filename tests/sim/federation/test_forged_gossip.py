@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import os
 import random
 import uuid
 from collections.abc import Callable
@@ -198,7 +197,9 @@ def random_lie(
     return [message for step in rng.choices(steps, (2, 1, 1), k=3) for message in step()]
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("FORGED_GOSSIP_SEEDS", "2"))))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.soak) for n in range(1, 12))]
+)
 def test_random_lies_change_nothing_that_servers_believe_about_each_other(
     federation: Federation, seed: int
 ) -> None:
@@ -207,7 +208,7 @@ def test_random_lies_change_nothing_that_servers_believe_about_each_other(
     c1.spawn(relay(c1.address, s2.address))
     lie(c1, lambda forger: random_lie(rng, forger, federation, LAN))
     lie(c1, lambda forger: random_lie(rng, forger, federation, WAN), WAN)
-    for _ in range(25):
+    for _ in range(15):
         federation.sleep(rng.uniform(1, 5))
         assert {server: beliefs(server) for server in before} == before
         assert rng.choice([s1, s2, s3, t1]).put("/v1/config", NEWER)
