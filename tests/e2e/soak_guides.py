@@ -53,7 +53,7 @@ def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
         second.types(f"{back_up} && {STOP_BOTH} && rm -r /var/lib/proconsul /etc/proconsul", SLOW_S)
         join = f"{there.strip()} -from-snapshot backup.snap <<< {_invite(first, 'dc2')}"
         refusal, _ = second.tries(join, SLOW_S)
-        (remedy,) = re.findall(r"`(proconsul acl token delete [^`]*)`", refusal)
+        (remedy,) = re.findall(r"`(proconsul machines revoke [^`]*)`", refusal)
         first.types(remedy)
         second.types(join, SLOW_S)
         _until_whole(*machines)

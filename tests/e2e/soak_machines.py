@@ -44,7 +44,7 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
         s1.types("proconsul snapshot restore alone.snap")
         for server in (s1, t1):
             until_seen(server, *WHOLE)
-        until_seen(web7, "dig @127.0.0.1 -p 8600 s1.node.dc1.consul +short", r"^10\.9\.0\.1$")
+        until_seen(web7, "dig @127.0.0.1 -p 8600 +short s1.node.dc1.consul", r"^10\.9\.0\.1$")
 
         own = t1.types("proconsul acl token read -self -token $(cat /etc/proconsul/tokens/gateway)")
         s1.types("proconsul acl token delete -id " + re.findall(r"AccessorID: +(\S+)", own)[0])

@@ -85,7 +85,7 @@ def test_a_secondary_revokes_without_the_primary_which_follows_later(
     assert states(s1)[:2] == ["dc1/c1 revoked", "dc1/c1 active"]
 
 
-@pytest.mark.parametrize("operator", ["s1", "t2", "gw2"])
+@pytest.mark.parametrize("operator", ["s1", "gw2"])
 def test_the_leader_of_two_servers_is_revoked_without_losing_the_quorum(
     federation: Federation, operator: str
 ) -> None:
@@ -116,6 +116,17 @@ def test_a_machine_that_its_datacenter_needs_is_revoked_only_by_force(
     s1.run("machines revoke s3")
     s1.run("tls cert revoke -force -node gw1")
     federation.until(lambda: nodes(s1) == {"s1", "s2"}, 3)
+
+
+def test_a_revocation_is_completed_although_it_ends_the_callers_connection(
+    federation: Federation,
+) -> None:
+    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    assert "run this on another machine" in c1.try_run("machines revoke c1").output
+    assert "dc1/c1 active" in states(s1)
+    federation.add_datacenter("dc1", s2="server")  # commits then take time
+    c1.try_run("machines revoke -force -timeout 1s c1")
+    assert "dc1/c1 revoked" in states(s1)
 
 
 def test_a_replaced_machine_stays_out_after_a_restore(federation: Federation) -> None:

@@ -112,7 +112,7 @@ def test_every_query_parameter_that_a_handler_reads_is_documented() -> None:
         r'req\.(?:first|has|uint64|params\.get)\("([\w-]+)"', "interfaces/http/**/*.py"
     )
     api = "".join(page(path.stem) for path in FOLDER.glob("http-*.md"))
-    assert used - set(re.findall(r"`\??([\w-]+)[`=]", api)) == {"dry-run", "seperator"}
+    assert used - set(re.findall(r"`\??([\w-]+)[`=]", api)) == {"seperator"}
 
 
 def test_every_key_of_a_proxys_config_is_documented() -> None:

@@ -80,7 +80,10 @@ class _Machines:
                 return m.RevocationReport(f"{objection}, or repeat this with -force")
             invitation = "" if request.keep_invitation else rows[0].invitation
             if not request.dry_run:
-                await self._commit(rows, invitation)
+                # The first row ends the connection if this request has passed the revoked machine.
+                await asyncio.shield(
+                    self._context.spawn("revocation", self._commit(rows, invitation))
+                )
         errors = {} if request.dry_run else await self._spread()
         return m.RevocationReport(
             machine=m.summarize(self._membership.current, rows),

@@ -33,9 +33,19 @@ async def revoke(api: HttpApi, req: ApiRequest) -> Response:
         dry_run=_is_set(req, "dry-run"),
         **api.write_options(req),
     )
+    own = api.config.identity
+    name = target or request.datacenter or own.datacenter, node
+    is_self = name == (own.datacenter, own.node_name.lower()) and not request.key
+    if loses_response := is_self and not (request.force or request.dry_run):
+        request = msgspec.structs.replace(request, dry_run=True)  # other errors come first
     report = await api.agent.rpc(methods.MACHINES_REVOKE, request)
     if report.refusal:
         raise HttpError(409, report.refusal)
+    if loses_response:
+        raise HttpError(
+            409,
+            f"{node} would not get the report of its own revocation: run this on another machine",
+        )
     return api.json(req, msgspec.to_builtins(report))
 
 
