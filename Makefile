@@ -44,14 +44,14 @@ demo: setup
 # Needs neither root nor peers, and leaves nothing outside the checkout
 test: setup
 	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
-	@$(MAKE) unit MARKS="not ($(NOT_QUICK))"
+	@$(MAKE) unit MARKS="not ($(NOT_QUICK) or soak)"
 
 test-all: test
 	@$(MAKE) test-rest
 
 # All that `test` leaves out. The slow simulations use the processor time that waiting agents leave
 test-rest: setup peers lint-console
-	@$(MAKE) -o peers $(IN_PARALLEL) interop unit lint-async MARKS="$(NOT_QUICK)" PYTEST_JOBS=0
+	@$(MAKE) -o peers $(IN_PARALLEL) interop unit lint-async MARKS="($(NOT_QUICK)) and not soak" PYTEST_JOBS=0
 	@$(MAKE) -o peers e2e
 
 # The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
