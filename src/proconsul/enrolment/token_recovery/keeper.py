@@ -110,7 +110,7 @@ class TokenKeeper:
             max_query_time_ns=WAIT_NS,
         )
         response = await self._call(methods.MACHINES_MISSING_TOKENS, request)
-        return response.index, bool(response.kinds)
+        return max(response.index, 1), bool(response.kinds)  # 0 would never block
 
     async def _claim(self) -> None:
         held, secrets, retired = self._held(), dict(self._own.secrets), list(self._own.retired)
