@@ -109,12 +109,12 @@ def shift_clock(site: Site, host: Host, ahead_s: int) -> None:
     compiler = shutil.which("cc") or pytest.skip("shifting a clock needs a C compiler")
     shim, switch = site.files(host) / "clock.so", site.files(host) / "ahead"
     switch.touch()
-    os.truncate(switch, ahead_s)
     if not shim.exists():
         argv = [compiler, "-shared", "-fPIC", "-xc", "-", "-o", str(shim)]
         subprocess.run(argv, input=_CLOCK_SHIM % switch, text=True, check=True)
         site.world.agent(host).argv[:0] = ["env", f"LD_PRELOAD={shim}"]
         site.restart_agent(host)
+    os.truncate(switch, ahead_s)
 
 
 def advance_clock(site: Site, host: Host) -> None:

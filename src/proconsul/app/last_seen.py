@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from proconsul.runtime import atomic_file
+from proconsul.runtime.wall_clock import until_clock_jumps
 from proconsul.server.takeover import pending_digest, raft_directory
 from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
@@ -40,11 +41,12 @@ def refuse_stale_data(data_dir: Path, age_s_max: float) -> None:
 
 
 async def record_forever(data_dir: Path) -> None:
-    """Notes every hour that this server runs."""
+    """Notes that this server runs: every hour, and when its clock is corrected."""
     path = raft_directory(data_dir) / _FILE
     while True:
         try:
             await asyncio.to_thread(atomic_file.write, path, str(int(time.time())))
         except OSError as error:
             log.warning("cannot write %s: %s", path, error)
-        await asyncio.sleep(RECORD_S)
+        async with until_clock_jumps():
+            await asyncio.sleep(RECORD_S)

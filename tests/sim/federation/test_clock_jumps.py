@@ -11,10 +11,10 @@ pytestmark = pytest.mark.slow
 
 CASES = [
     (200, "s1 t1 c2", ""),
-    (200, "s1 t1 c2", "tls ca rotate"),
+    pytest.param(200, "s1 t1 c2", "tls ca rotate", marks=pytest.mark.soak),
     (200, "s1 t1 c2", "promote"),
     (-200, "s1 t1 c2", "tls ca rotate"),
-    (4000, "s1 t1 c2", ""),
+    pytest.param(4000, "s1 t1 c2", "", marks=pytest.mark.soak),
     *(
         pytest.param(days, machines, "", marks=pytest.mark.soak)
         for days in (0.02, -0.02, 400, -400, 4000, -4000)
@@ -35,6 +35,9 @@ def test_calls_work_again_after_the_clocks_are_corrected(
     for name in machines.split():
         federation[name].clock_offset_s = days * 86400
     federation.sleep(60)
+    if days < 0 and meanwhile:
+        s1.restart()  # it notes the wrong time as that of its last run
+        federation.until(s1.is_ready)
     if meanwhile == "promote":
         federation.promote("dc2")
     elif meanwhile:
