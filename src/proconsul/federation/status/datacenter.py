@@ -322,6 +322,9 @@ class DatacenterStatus:
 
     def _problems(self, home: DatacenterStatus) -> Iterator[Failure | None]:
         """Yields the faults that this server's own calls do not notice. The last one of each cause counts."""
+        if self._name in self._server.with_other_gossip_key and not self._is_own:
+            yield faults.gossip_keys_differ(home._name, self._name, self._server.primary_datacenter)
+            return  # its gateways cannot register, so their faults follow from this one
         if self._uses_gateways:
             yield self._local_failure(home)
             if not any(outcome.is_ok for outcome in self._servers):
