@@ -21,7 +21,7 @@ ROWS_MAX = 20
 
 _PHASES = {
     "trust": "Phase 1 of 3: agents learn to trust the new root.",
-    "reissue": "Phase 2 of 3: agents get new keys and certificates.",
+    "reissue": "Phase 2 of 3: agents get new certificates.",
     "retire": "Phase 3 of 3: agents stop trusting the old root.",
     "stable": "No rotation is in progress.",
 }
