@@ -84,12 +84,18 @@ class SetupFederation:
             )
             node.wait_until_ready()
         self.first.run("rm own/config/first-start.hcl")
-        steps = steps_of("how-to/federation.md")
-        tokens = re.findall(r"SecretID: +(\S+)", self.first.run(steps["allow"]))
-        for node, service, token in zip((self.api, self.web), ("api", "web"), tokens, strict=True):
-            node.until(f"proconsul acl token read -self -token {token}")
-            node.run(f"(CONSUL_HTTP_TOKEN={token}\n{steps[service]})")
+        self.first.run("proconsul intention create web api")
+        self.start_service(self.api, "api")
+        self.start_service(self.web, "web")
         self.web.until(CALL, "hello from dc2")
+
+    def start_service(self, node: Node, service: str) -> None:
+        """Starts `web` or `api` with its sidecar, as the guide does."""
+        created = self.first.run(f"proconsul acl token create -service-identity {service}")
+        (token,) = re.findall(r"SecretID: +(\S+)", created)
+        node.until(f"proconsul acl token read -self -token {token}")
+        node.run(f"(CONSUL_HTTP_TOKEN={token}\n{steps_of('how-to/federation.md')[service]})")
+        node.until(f"{GET}/health/connect/{service}?passing", f'"{node.name}"')
 
     def assert_whole(self) -> None:
         """All machines work with their own tokens, and a new denial and a new permission take effect."""

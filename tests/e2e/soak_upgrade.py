@@ -17,7 +17,12 @@ SAVE = "proconsul kv put kept yes && proconsul snapshot save old.snap && procons
 
 
 def _upgrade(federation: SetupFederation, nodes: list[Node]) -> None:
-    """Replaces one agent at a time, while the Envoys keep running. No call may fail."""
+    """Replaces one agent at a time, while the Envoys keep running. No call may fail.
+
+    A client that stops leaves the catalog, so its service and its gateway need a second instance.
+    """
+    spare = next(node for node in nodes if node.name == "t1")
+    federation.start_service(spare, "api")
     federation.web.run(f"while sleep 0.1; do {CALL}; done > calls 2>&1 & calls=$!")
     for node in nodes:
         node.stop("agent", signal="TERM")
@@ -32,6 +37,7 @@ def _upgrade(federation: SetupFederation, nodes: list[Node]) -> None:
     calls = federation.web.run("cat calls").splitlines()
     print(f"{len(calls)} calls during the upgrade")
     assert set(calls) == {"hello from dc2"}
+    spare.run("proconsul services deregister api.hcl")
 
 
 def _assert_listed(federation: SetupFederation) -> None:
@@ -60,7 +66,7 @@ def _lose_and_rebuild(federation: SetupFederation, server: Node, lost: str) -> N
 def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
     tmp_path: Path,
 ) -> None:
-    dc1 = {"s1": "server", "s2": "server", "s3": "server", "gw1": "gateway", "c1": "client"}
+    dc1 = {"s1": BOTH, "s2": "server", "s3": "server", "gw1": "gateway", "c1": "client"}
     dc2 = {"t1": BOTH, "stolen": "client", "c2": "client"}
     with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
         s1, s2, s3, gw1, c1, t1, stolen, c2 = federation.nodes

@@ -208,7 +208,8 @@ class _Process:
 
         rejoiner = create_rejoiner(self._config, agent, renewer)
         _ = self._scope.supervise("certificate-renewal", renewer.run)
-        _ = self._scope.supervise("rejoin", partial(rejoiner.run, self._joining.lan_addresses))
+        if self._config.server:
+            _ = self._scope.supervise("rejoin", rejoiner.rejoin_servers)
 
     async def _serve_dns(self, agent: Agent) -> None:
         if self._config.addresses.dns:

@@ -49,10 +49,6 @@ class Joining:
             self._resolver = JoinResolver()
         return self._resolver
 
-    async def lan_addresses(self) -> list[str]:
-        """Returns what `retry_join` stands for now."""
-        return await self.resolver().join_addresses(self._config.join_lan.retry_join)
-
     async def _join_lan(self, pool: GossipPool) -> None:
         def tried() -> None:
             self.has_tried = True

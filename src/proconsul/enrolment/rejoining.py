@@ -28,12 +28,11 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.agent")
 
 CALL_S = 5.0
-REJOIN_S = (5.0, 10.0)
-SERVERS_PER_ROUND = 5
+REJOIN_S = 5.0
 
 
 class Rejoiner:
-    """It acts whenever a join fails because of the keys. `run` repeats joins."""
+    """It acts whenever a join fails because of the keys."""
 
     def __init__(
         self,
@@ -55,22 +54,14 @@ class Rejoiner:
         for pool in self._pools:
             pool.refresh_keys = partial(self._refresh_keys, pool)
 
-    async def run(self, configured: Callable[[], Awaitable[list[str]]]) -> None:
-        """Joins the failed servers and the `configured()` addresses while servers are missing."""
+    async def rejoin_servers(self) -> None:
+        """A loop of servers, since Serf's own reconnects do not report keys. Clients have such a loop."""
         while True:
-            await asyncio.sleep(random.uniform(*REJOIN_S))
-            own = self._lan.local()
-            servers = [row for row in self._lan.members() if row.tags.get("role") == "consul"]
-            has_server = any(row.status is MemberStatus.ALIVE for row in servers)
-            if own.status is not MemberStatus.ALIVE or (has_server and own not in servers):
-                continue
-            failed = [
-                host_port(row.address) for row in servers if row.status is MemberStatus.FAILED
-            ]
-            targets = random.sample(failed, min(len(failed), SERVERS_PER_ROUND))
-            for target in dict.fromkeys(targets if has_server else targets + await configured()):
+            await asyncio.sleep(REJOIN_S)
+            failed = [row for row in self._lan.members() if row.status is MemberStatus.FAILED]
+            if servers := [row for row in failed if row.tags.get("role") == "consul"]:
                 with suppress(ProconsulError):
-                    await self._lan.join([target])
+                    await self._lan.join([host_port(random.choice(servers).address)])
 
     async def _refresh_keys(self, pool: GossipPool, member: str, address: Address) -> bool:
         """Asks a member that has refused our keys for its own. Returns True if they replaced ours."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
 from proconsul.domain.federation import states
+from proconsul.domain.federation.recovery import RECOVERY
+from proconsul.enrolment.gossip_keys import keys_of
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
 from proconsul.util.address import Address
@@ -55,10 +56,13 @@ class Sites:
         if not holders and (registered := catalog.node_row(node)) is not None:
             # An external node has no gossip check, and counts as living.
             checks = {row.check_id: row.status for row in catalog.node_checks(node).value}
-            holders = [NameHolder(registered.id, checks.get(SERF_CHECK_ID) != CRITICAL, False)]
+            recovery = self._context.store.metadata.get(RECOVERY).value
+            is_lost = recovery is not None and registered.node in recovery.missing
+            is_alive = checks.get(SERF_CHECK_ID) != CRITICAL and not is_lost
+            holders = [NameHolder(registered.id, is_alive, False)]
         return Site(
             self._context.datacenter,
-            self._gossip_keys(),
+            keys_of(self._lan),
             rpc_addresses=tuple(rpc for _, rpc in servers),
             gossip_addresses=tuple(gossip for gossip, _ in servers),
             holders=tuple(holders),
@@ -83,7 +87,7 @@ class Sites:
         )
         return Site(
             datacenter,
-            self._gossip_keys(),
+            keys_of(self._lan),
             rpc_addresses=tuple(server.address for server in servers),
             gossip_addresses=tuple(
                 (server.address[0], self._lan.local().address[1]) for server in servers
@@ -97,7 +101,3 @@ class Sites:
             or any(server.expect < 2 for server in servers),
             problem=problem,
         )
-
-    def _gossip_keys(self) -> tuple[str, ...]:
-        keyring = self._lan.keyring
-        return tuple(base64.b64encode(key).decode() for key in keyring.keys) if keyring else ()

@@ -9,6 +9,7 @@ from functools import partial
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.system_metadata import (
     DELETE,
@@ -30,12 +31,24 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
     That function does not touch the server, so a thread may run it.
     """
     membership, store = context.membership, context.store
+    if context.is_empty:
+        return partial(_recovering, context.datacenter, membership.refresh(), context.unix_ns())
     if not (rows := membership.storable(membership.refresh())):
         return None
     if not (store.metadata.has_records() or context.config.agent_ca.enabled):
         return None  # a server of Consul is in Raft, and the roles stay in memory
     ca = store.metadata.get(AGENT_CA).value
     return partial(merging_commands, Membership.decode(rows), ca, federation_fingerprint(store))
+
+
+def _recovering(
+    datacenter: str, record: Membership, now_ns: int, restored: Store
+) -> Iterator[bytes]:
+    """An empty primary has heard from nobody, so it then waits for the other copies (ADR 40)."""
+    yield from merging_commands(record, None, Fingerprint(), restored)
+    others = {state.datacenter for state in restored.federation.all().value} - {datacenter}
+    recovery = Recovery(tuple(sorted(others)), {}, now_ns) if others else None
+    yield from metadata_commands({RECOVERY.key(): RECOVERY.encode(recovery)}, restored)
 
 
 def merging_commands(

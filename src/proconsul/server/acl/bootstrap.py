@@ -21,6 +21,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import token_id
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError
+from proconsul.state.table import TOKENS
 
 log = logging.getLogger("proconsul.acl")
 
@@ -41,6 +42,11 @@ class AclBootstrap:
         # A new primary closes the bootstrap while it prepares.
         await system.context.consistent_read()
         if not system.is_primary:
+            if system.context.config.agent_ca.enabled and not rows.was_written(TOKENS):
+                raise RequestError(
+                    "this server has no tokens, and does not know itself to be in the primary. If its"
+                    " datacenter has lost its state, stop it and run `proconsul setup -from-snapshot`"
+                )
             raise AclDisabledError
         reset_index = await self._allowed_by()
         secret = token_id(rows, request.bootstrap_secret, "BootstrapSecret")
