@@ -65,6 +65,16 @@ def gossip_keys(server: Machine) -> set[str]:
     return {key for ring in server.get("/v1/operator/keyring") for key in ring["Keys"]}
 
 
+def retire_signer(federation: Federation, name: str, change: str) -> None:
+    if change == "revocation":
+        federation.add(name, "stolen", "server")
+        federation.until(lambda: federation.server(name).run(f"machines revoke {name}/stolen"))
+        federation.machines.pop("stolen").power_off()
+    else:
+        federation.server().run("tls ca rotate")
+    federation.sleep(10)
+
+
 def start_empty_and_restore(federation: Federation, datacenter: str, snapshot: Path) -> None:
     """Does what earlier releases have documented. The other machines meet the empty cluster."""
     server = federation.servers(datacenter)[0]
@@ -293,23 +303,56 @@ def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
 ) -> None:
     two_datacenters(federation)
     snapshot = save(federation, name)
-    if change == "revocation":
-        federation.add(name, "stolen", "server")
-        federation.until(lambda: federation.server(name).run(f"machines revoke {name}/stolen"))
-        federation.machines.pop("stolen").power_off()
-    else:
-        federation.server().run("tls ca rotate")
-    federation.sleep(10)
+    retire_signer(federation, name, change)
     loss(federation.server(name))
     federation.sleep(60)
 
     federation.recover(name, snapshot)
-    if (change, name, loss) == ("rotation", "dc1", Machine.lose_state):
-        federation.sleep(60)
-        assert "tls ca rotate" in (status := federation.server().status().output), status
-        federation.server().run("tls ca rotate")
     assert_whole(federation, name)
     federation.add(name, "new", "client")
+
+
+@soak
+@pytest.mark.parametrize("change", ["rotation", "revocation"])
+def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(
+    federation: Federation, change: str
+) -> None:
+    two_datacenters(federation)
+    s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
+    for _ in range(2):
+        retire_signer(federation, "dc1", change)
+    s1.lose_disk()
+    t1.power_off()
+    federation.recover("dc1", snapshot)
+    t1.power_on()
+    federation.sleep(90)
+    assert "lost-datacenter.md" in (status := s1.status().output), status
+
+    s1.lose_state()
+    federation.recover("dc1", snapshot)
+    assert_whole(federation, "dc1")
+
+
+@soak
+@pytest.mark.parametrize("loss", [Machine.lose_state, Machine.lose_disk])
+@pytest.mark.parametrize("change", ["rotation", "revocation"])
+def test_a_single_datacenter_recovers_from_a_snapshot_with_a_retired_signer(
+    federation: Federation, change: str, loss: Loss
+) -> None:
+    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    snapshot = save(federation, "dc1")
+    retire_signer(federation, "dc1", change)
+    loss(s1)
+    federation.recover("dc1", snapshot)
+    federation.sleep(90)
+    if "tls ca rotate" in (status := s1.status().output):
+        s1.run("tls ca rotate")
+    if "enrol it again" in status:
+        c1.stop("agent")
+        federation.sleep(30)
+        federation.join(c1)
+    assert_whole(federation, "dc1")
+    federation.add("dc1", "new", "client")
 
 
 def test_clients_find_a_server_with_a_new_name_and_address(federation: Federation) -> None:

@@ -178,7 +178,8 @@ class Rebuild:
                 f"{others[0]} does not accept this server. A snapshot can enrol one only in the primary,"
                 " and only until the CA is rotated or one of its servers is revoked. If"
                 f" `proconsul federation status` in {others[0]} names {name} as the primary, first run"
-                f" `proconsul federation promote -force {others[0]}` there. {self._invite()}"
+                f" `proconsul federation promote -force {others[0]}` there. {self._invite()}. If"
+                f" {others[0]} no longer belongs to the federation, add -force instead"
             )
         if survivors:
             raise CommandError(

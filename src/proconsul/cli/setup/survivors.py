@@ -19,6 +19,7 @@ from proconsul.federation.membership.protocol import Hello, Session, Summary
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.net.stream import Stream
 from proconsul.net.tls_config import TlsContexts
+from proconsul.net.tls_errors import TlsUnknownAuthorityError
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.connection import RpcClientStream
@@ -44,10 +45,11 @@ class Route(NamedTuple):
 
 @dataclass(slots=True)
 class Survivor:
-    """A server whose certificate was verified."""
+    """A server that has answered."""
 
     route: Route
     key_id: str
+    """Empty if its certificate is from an unknown root."""
     record: Membership | None = None
     """None if it has refused this machine."""
     keys: GossipKeys = field(default_factory=GossipKeys)
@@ -85,6 +87,8 @@ class Search:
             async with asyncio.timeout(TRANSFER_S):
                 survivor = await self._exchange(route, sent)
         except (HopError, TimeoutError) as error:
+            if isinstance(error.__cause__, TlsUnknownAuthorityError):
+                return Survivor(route, "")  # not every later root is cross-signed
             self.failures[route] = error.reason if isinstance(error, HopError) else "no response"
             return None
         with suppress(ProconsulError, TimeoutError):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.remedies import (
+    UNHEARD,
     WAN_ADDRESS,
     Action,
     Machines,
@@ -123,9 +124,12 @@ class Diagnosis:
         if failure is None:
             return None
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
-            return replace(failure, remedy=renew(self.here, self.node))
+            return replace(failure, remedy=renew(self.here, self.node) + self._rebuild(failure))
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
-            return replace(failure, remedy=look_there(name))
+            return replace(failure, remedy=look_there(name) + self._rebuild(failure))
+        if self.theirs.is_managed and failure.cause is Cause.RPC:
+            # A server closes the connection of an unlisted key after the handshake.
+            return replace(failure, remedy=failure.remedy + self._rebuild(failure))
         if gateway.source is not GatewaySource.CATALOG and failure.hop is DialStage.DIAL:
             return replace(failure, remedy=self._first_contact(gateway))
         if not is_silent(failure):
@@ -148,6 +152,12 @@ class Diagnosis:
                 remedy=self.theirs.restart() + provided("it runs", look_there(name)),
             )
         return self._between_gateways(failure, gateway)
+
+    def _rebuild(self, failure: Failure) -> Remedy:
+        """`setup -from-snapshot` notices a retired signer only while another datacenter answers."""
+        if failure.cause in (Cause.EXPIRED, Cause.OUR_CERTIFICATE_EXPIRED, Cause.MISSING_NAME):
+            return ()
+        return provided(UNHEARD, (Step(Action.RESTORE, self.here),))
 
     def _first_contact(self, gateway: Gateway) -> Remedy:
         name = self.theirs.datacenter
