@@ -54,7 +54,7 @@ def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
         join = f"{there.strip()} -from-snapshot backup.snap <<< {_invite(first, 'dc2')}"
         refusal, _ = second.tries(join, SLOW_S)
         (remedy,) = re.findall(r"`(proconsul machines revoke [^`]*)`", refusal)
-        first.types(remedy)
+        first.tries(remedy, SLOW_S)  # it reports that the lost datacenter has not confirmed
         second.types(join, SLOW_S)
         _until_whole(*machines)
         for machine in machines:

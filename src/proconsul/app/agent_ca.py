@@ -57,8 +57,10 @@ def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenew
     server = cast("ServerCore", core).server if config.server else None
 
     async def keys_as_leader() -> GossipKeys | None:
-        leads = server is not None and server.is_leader
-        return await core.call(methods.ENROLMENT_GOSSIP_KEYS, Empty()) if leads else None
+        if server is None or not server.is_leader:
+            return None
+        keys: GossipKeys = await core.call(methods.ENROLMENT_GOSSIP_KEYS, Empty())
+        return keys
 
     async def introduce(to: Destination) -> None:
         if server is not None:

@@ -116,7 +116,9 @@ ROLES = {"primary": "dc1", "secondary": "dc2", "promoted": "dc2", "former": "dc1
 LOSSES = (Machine.lose_state, lose_all_but_certificates, lose_data, replace_machine)
 
 
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize(
+    "role", [role if role == "primary" else pytest.param(role, marks=soak) for role in ROLES]
+)
 @pytest.mark.parametrize(
     "loss", [loss if loss is replace_machine else pytest.param(loss, marks=soak) for loss in LOSSES]
 )
@@ -202,6 +204,7 @@ def test_an_empty_primary_founds_nothing_and_gives_other_machines_no_token(
     assert web.calls(api)
 
 
+@soak
 def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
     federation: Federation,
 ) -> None:
@@ -225,7 +228,8 @@ def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
 
 
 @pytest.mark.parametrize(
-    "loss", [None, pytest.param(Machine.lose_disk, marks=soak), replace_machine]
+    "loss",
+    [None, pytest.param(Machine.lose_disk, marks=soak), pytest.param(replace_machine, marks=soak)],
 )
 def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     federation: Federation, loss: Loss | None
@@ -276,6 +280,7 @@ def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
     assert_whole(federation, "dc1")
 
 
+@soak
 def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
     federation: Federation,
 ) -> None:
@@ -295,9 +300,10 @@ def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
     assert gossip_keys(s1) == {key}
 
 
-@pytest.mark.parametrize("loss", [pytest.param(Machine.lose_state, marks=soak), replace_machine])
-@pytest.mark.parametrize("name", ["dc1", pytest.param("dc2", marks=soak)])
-@pytest.mark.parametrize("change", ["rotation", pytest.param("revocation", marks=soak)])
+@pytest.mark.parametrize("loss", [Machine.lose_state, replace_machine])
+@pytest.mark.parametrize("name", ["dc1", "dc2"])
+@pytest.mark.parametrize("change", ["rotation", "revocation"])
+@soak
 def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
     federation: Federation, change: str, name: str, loss: Loss
 ) -> None:
@@ -355,6 +361,7 @@ def test_a_single_datacenter_recovers_from_a_snapshot_with_a_retired_signer(
     federation.add("dc1", "new", "client")
 
 
+@soak
 def test_clients_find_a_server_with_a_new_name_and_address(federation: Federation) -> None:
     s1, _, c2 = federation.add_datacenter("dc1", s1="server", c1="client", c2="client")
     snapshot = save(federation, "dc1")
@@ -369,6 +376,7 @@ def test_clients_find_a_server_with_a_new_name_and_address(federation: Federatio
 
 
 @pytest.mark.parametrize("loss", [Machine.lose_disk, replace_machine])
+@soak
 def test_clients_with_a_newer_gossip_key_take_that_of_their_server(
     federation: Federation, loss: Loss
 ) -> None:
@@ -413,6 +421,7 @@ def test_a_whole_federation_is_rebuilt_from_snapshots_alone(federation: Federati
     federation.server().run("tls ca rotate")
 
 
+@soak
 def test_the_snapshot_of_a_secondary_suffices_if_nothing_else_is_left(
     federation: Federation,
 ) -> None:
@@ -442,6 +451,7 @@ def test_setup_starts_no_second_cluster_and_replaces_no_state(federation: Federa
     assert federation.until(lambda: s1.get("/v1/kv/kept?raw")) == 2
 
 
+@soak
 def test_a_snapshot_of_another_federation_is_refused(federation: Federation) -> None:
     (s1,) = federation.add_datacenter("dc1", s1="server")
     foreign = save(federation, "dc1")

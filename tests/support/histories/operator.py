@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from proconsul.domain.federation.remedies import GONE, NO_HELP
+from proconsul.domain.federation.remedies import GONE, NO_HELP, UNHEARD
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -26,6 +26,8 @@ class Operator:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger, self._federation = ledger, ledger.federation
         self._serials = count(1)
+        self._unheard: set[str] = set()
+        """The datacenters whose last `setup -from-snapshot` missed another one."""
         self.has_moved = False
         """True once a gateway has a new address, which snapshots may lack."""
         self.remedies: list[str] = []
@@ -107,12 +109,13 @@ class Operator:
             f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways
         )
         try:
-            federation.rebuild(first, snapshot.path, via if self.has_moved else "")
+            output = federation.rebuild(first, snapshot.path, via if self.has_moved else "")
         finally:
             if federation.primary != primary:
                 ledger.primaries.add(federation.primary)
                 ledger.policies = set()
         del ledger.lost[datacenter]
+        (self._unheard.add if "will wait" in output else self._unheard.discard)(datacenter)
         ledger.keys[datacenter] = set(snapshot.keys)
         for machine in federation.of(datacenter):
             machine.power_on()
@@ -141,7 +144,7 @@ class Operator:
 
     def follow_remedies(self, *, is_first: bool) -> None:
         """Carries out what the status of each datacenter names, with all alternatives that may apply."""
-        false = (GONE, NO_HELP) if is_first else (GONE,)
+        false = (GONE, NO_HELP, UNHEARD) if is_first else (GONE,)
         steps: list[Any] = []
         for datacenter in self._ledger.datacenters:
             with suppress(AssertionError):
@@ -153,6 +156,8 @@ class Operator:
                         if step not in steps and step["Condition"] not in false
                     ]
         for step in steps:
+            if step["Condition"] == UNHEARD and step["Datacenter"] not in self._unheard:
+                continue
             for machine in self._machines_of(step):
                 with suppress(AssertionError):
                     self._carry_out(step["Action"], step["Argv"] or [], machine)

@@ -62,7 +62,7 @@ class Rebuild:
     def prepare(self) -> Credentials:
         """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
         plan, saved, line = self._plan, self._saved, self._plan.invitation
-        enrolled = line and credentials.redeem(plan, line, self._config.ports.serf_lan)
+        enrolled = credentials.redeem(plan, line, self._config.ports.serf_lan) if line else None
         identity = self._identity(enrolled)
         survivors = self._ask_survivors(identity)
         identity = identity.knowing(*(row.record for row in survivors if row.record))

@@ -17,7 +17,7 @@ from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.membership.protocol import Hello, Session, Summary
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
-from proconsul.net.stream import Stream
+from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsUnknownAuthorityError
 from proconsul.rpc import methods
@@ -92,7 +92,8 @@ class Search:
             self.failures[route] = error.reason if isinstance(error, HopError) else "no response"
             return None
         with suppress(ProconsulError, TimeoutError):
-            survivor.has_state = bool(await self._call(route, methods.STATUS_PEERS))
+            peers = await self._call(route, methods.STATUS_PEERS)
+            survivor.has_state = bool(peers)
             survivor.keys = await self._call(route, methods.ENROLMENT_GOSSIP_KEYS)
         return survivor
 
@@ -114,6 +115,6 @@ class Search:
             )
         return await decode_response(method, body)
 
-    async def _dial(self, route: Route, purpose: Purpose) -> Stream:
+    async def _dial(self, route: Route, purpose: Purpose) -> PushStream:
         name, now = server_name(route.datacenter, self._domain), asyncio.get_running_loop().time()
         return await self._connect(route.address, name, purpose.alpn, now + CONNECT_S)

@@ -7,7 +7,7 @@ for the name, or nothing at the end of that route answered.
 from __future__ import annotations
 
 from proconsul.net.buffer import StreamError
-from proconsul.net.stream import Stream
+from proconsul.net.stream import PushStream
 from proconsul.net.tcp import ConnectError, TcpStream, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
@@ -63,7 +63,7 @@ class GatewayConnect:
 
     async def __call__(
         self, gateway: tuple[str, int], server_name: str, alpn: str, deadline: float
-    ) -> Stream:
+    ) -> PushStream:
         """Returns a verified stream. Raises `HopError` without datacenter, which the dialer adds."""
         try:
             raw = await connect(gateway, deadline, unacked_s_max=UNACKED_S_MAX)
