@@ -12,7 +12,7 @@ CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: test-all test-rest lint-types lint-python lint-async coverage dist
+.PHONY: test-all test-rest lint-types lint-python lint-async coverage dist histories
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
@@ -26,6 +26,7 @@ help:
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
+	@echo "make histories      whole federations through HISTORIES=n random histories; SEED=n is the first one's"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
 	@echo "make docs           the searchable documentation, into build/site"
@@ -89,7 +90,7 @@ soak: setup peers
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py
 	$(MAKE) unit EXPLORE=$(SEED)
-	$(MAKE) sim fuzz
+	$(MAKE) sim histories fuzz
 
 # Measuring slows the agents down, so tests of timing may fail. The report is written all the same
 SUITES ?= unit interop e2e
@@ -119,6 +120,10 @@ SEED ?= $$(od -An -N3 -tu4 /dev/urandom | tr -d ' ')
 sim: setup
 	PROCONSUL_SIM_RUNS=$(RUNS) PROCONSUL_SIM_SEED=$(SEED) \
 	  $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
+
+HISTORIES ?= 300
+histories: setup
+	PYTHONHASHSEED=1 $(BIN)/python -m tests.support.histories $(SEED)+$(HISTORIES) $(ARGS)
 
 lint: lint-python lint-types lint-async lint-console
 

@@ -127,6 +127,7 @@ nav:
   - Explanation:
       - Overview: overview.md
       - Security model: explanation/security-model.md
+      - Simulated federations: explanation/simulation.md
       - Performance: explanation/performance.md
       - Architecture: architecture.md
       - Decisions: adr/index.md

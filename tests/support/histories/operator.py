@@ -101,6 +101,7 @@ class Operator:
             ledger.rewind(datacenter, ledger.lost[datacenter]),
             federation.servers(datacenter),
         )
+        ledger.lost[datacenter] = 0  # If this snapshot is refused, the newest one is tried next.
         for server in servers:
             server.lose_state()
         first = max(servers, key=lambda server: (bool(server.units), server.is_gateway))

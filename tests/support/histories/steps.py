@@ -74,6 +74,7 @@ class Steps:
         self._federation.server(datacenter)
         self._ledger.primaries.add(datacenter)
         self._federation.promote(datacenter)
+        self.snapshot(datacenter)  # as the guide says
 
     def force(self, datacenter: str, accident: str) -> None:
         """The primary loses power or is cut off in both directions, and a secondary takes over."""
@@ -89,6 +90,7 @@ class Steps:
         self._ledger.primaries.add(datacenter)
         self._ledger.policies = set()
         federation.promote(datacenter, force=True)
+        self.snapshot(datacenter)
 
     def snapshot(self, datacenter: str) -> None:
         assert datacenter not in self._ledger.lost, "it has no data"

@@ -36,7 +36,7 @@ class Network:
     def __init__(self, firewall: Callable[[Any, Any, Address], bool]) -> None:
         """`firewall` gets the source, the destination and the dialled address. False drops the packet."""
         self.kernel, self.firewall = Kernel(), firewall
-        self.started_at = time.time()
+        self.started_at = int(time.time())
         self.hosts: dict[str, Host] = {}
         """By private and by public IP address."""
         self.cuts: set[tuple[Host, Host]] = set()

@@ -25,6 +25,7 @@ from types import FunctionType, SimpleNamespace
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from proconsul.app import agent
 from proconsul.mesh.xds.server import XdsServer
@@ -127,7 +128,12 @@ def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
 
 
 def _randomness(patch: pytest.MonkeyPatch, rng: random.Random) -> None:
-    """Seeds timers and IDs. Keys stay random, so a replay is close but not exact."""
+    """Seeds timers, IDs and keys. Signatures stay random, so a replay is close but not exact."""
+
+    def new_key(_process: Process, curve: ec.EllipticCurve) -> ec.EllipticCurvePrivateKey:
+        return ec.derive_private_key(rng.getrandbits(200), curve)
+
+    _replace(patch, ec, "generate_private_key", new_key)
     seed = random.Random.seed
     _replace(patch, random.Random, "seed", lambda _, new, a=None: seed(new, a or rng.random()))
     _replace(patch, random, "_urandom", lambda _, size: rng.randbytes(size))
