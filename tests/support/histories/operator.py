@@ -26,8 +26,7 @@ class Operator:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger, self._federation = ledger, ledger.federation
         self._serials = count(1)
-        self._unheard: set[str] = set()
-        """The datacenters whose last `setup -from-snapshot` missed another one."""
+        self._rebuilt: set[str] = set()
         self.has_moved = False
         """True once a gateway has a new address, which snapshots may lack."""
         self.remedies: list[str] = []
@@ -104,19 +103,22 @@ class Operator:
         ledger.lost[datacenter] = 0  # If this snapshot is refused, the newest one is tried next.
         for server in servers:
             server.lose_state()
+        for thief in (thief for entry in ledger.expulsions for thief in entry.thieves):
+            if thief.victim.is_server and thief.victim.datacenter == datacenter:
+                thief.victim.lose_state()  # "Make sure that none returns with its old data."
         first = max(servers, key=lambda server: (bool(server.units), server.is_gateway))
         gateways = [m for m in ledger.machines if m.is_gateway and m.datacenter != datacenter]
         via = " ".join(
             f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways
         )
         try:
-            output = federation.rebuild(first, snapshot.path, via if self.has_moved else "")
+            federation.rebuild(first, snapshot.path, via if self.has_moved else "")
         finally:
             if federation.primary != primary:
                 ledger.primaries.add(federation.primary)
                 ledger.policies = set()
         del ledger.lost[datacenter]
-        (self._unheard.add if "will wait" in output else self._unheard.discard)(datacenter)
+        self._rebuilt.add(datacenter)
         ledger.keys[datacenter] = set(snapshot.keys)
         for machine in federation.of(datacenter):
             machine.power_on()
@@ -145,23 +147,22 @@ class Operator:
 
     def follow_remedies(self, *, is_first: bool) -> None:
         """Carries out what the status of each datacenter names, with all alternatives that may apply."""
-        false = (GONE, NO_HELP, UNHEARD) if is_first else (GONE,)
         steps: list[Any] = []
         for datacenter in self._ledger.datacenters:
             with suppress(AssertionError):
-                status = self._federation.server(datacenter).get("/v1/internal/federation-status")
-                for remedy in status.get("Remedies") or ():
-                    steps += [
-                        step
-                        for step in remedy
-                        if step not in steps and step["Condition"] not in false
-                    ]
+                server = self._federation.server(datacenter)
+                token = (server.config / "tokens/recovery").read_text().strip()
+                for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():
+                    steps += [step for step in remedy if step not in steps]
         for step in steps:
-            if step["Condition"] == UNHEARD and step["Datacenter"] not in self._unheard:
-                continue
-            for machine in self._machines_of(step):
+            for machine in self._machines_of(step) if self._applies(step, is_first) else ():
                 with suppress(AssertionError):
                     self._carry_out(step["Action"], step["Argv"] or [], machine)
+
+    def _applies(self, step: Any, is_first: bool) -> bool:
+        if step["Action"] == "restore":
+            return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
+        return step["Condition"] != GONE and not (is_first and step["Condition"] == NO_HELP)
 
     def _machines_of(self, step: Any) -> list[Machine]:
         machines = self._federation.of(step["Datacenter"] or self._federation.primary)
@@ -188,7 +189,9 @@ class Operator:
             case "set-primary-gateways":
                 primary = self._federation.of(self._federation.primary)
                 listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)
-                (machine.config / "local.hcl").write_text(f"primary_gateways = [{listed}]")
+                (machine.config / "local.hcl").write_text(
+                    f'primary_datacenter = "{self._federation.primary}"\nprimary_gateways = [{listed}]'
+                )
                 machine.restart()
             case _:  # Clocks, disks and firewalls are in order already, and the rest needs a human.
                 return

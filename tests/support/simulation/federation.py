@@ -202,8 +202,9 @@ class Federation:
         if not result and "proconsul federation invite" in result.output:
             server.stop("agent", "gateway")
             if self.primary == server.datacenter:
-                (other,) = re.findall(r"promote -force (\S+)`", result.output)
-                self.until(lambda: self.promote(other, force=True))
+                other = re.search(r"promote -force (\S+)`", result.output)
+                assert other, result.output
+                self.until(lambda: self.promote(other[1], force=True), 60)
             roles = "".join(f" -role {role}" for role in server.roles)
             result = self.enrol_again(
                 server, f"{options} -join {self.invite(server.datacenter, roles)}"

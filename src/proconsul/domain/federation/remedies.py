@@ -68,8 +68,8 @@ _TEXTS: dict[str, str] = {
     Action.RUN_GATEWAY: "on {where}, restart the gateway as `{command}` "
     "(under systemd, by its unit proconsul-gateway)",
     Action.ADD_GATEWAY: "run `{command}`; on a new machine, run `proconsul setup -join -` with that line",
-    Action.SET_PRIMARY_GATEWAYS: "on {where}, set `primary_gateways` to {command}, and run "
-    "`systemctl restart proconsul`",
+    Action.SET_PRIMARY_GATEWAYS: "on {where}, set `primary_gateways` to {command} and "
+    "`primary_datacenter` to the present primary, and run `systemctl restart proconsul`",
     Action.ENROL: "enrol it again, which keeps its data: on a server of the primary, run `{command}`; "
     "on {where}, run `systemctl stop proconsul` (and proconsul-gateway, if it has one) and "
     "`proconsul setup -join - <the options in the first line of /etc/proconsul/agent.hcl>`",
