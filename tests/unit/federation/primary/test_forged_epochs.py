@@ -26,6 +26,8 @@ async def test_a_client_that_poses_as_a_server_cannot_announce_an_epoch(cluster:
     tls_files.install(cluster.directory / "rogue", key, Issued(got.certificate, "".join(got.roots)))
     rogue = await cluster.start("rogue", "dc2", {"replication": ""}, bootstrap=False)
     rogue.context.membership.learn(Membership(Roles().promoted(Promotion(9, 0, "dc2", "dc1"))))
+    await cluster.add_gateway()
+    await enrol(await cluster.invite("dc2"), applicant("t1", "server"))  # or nobody would dial dc2
     await rogue.wan.join([host_port(first.wan.local().address)])
     await until(lambda: first.routes.servers("dc2"))
 
