@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from proconsul.domain.enrolment.token_claims import HeldToken
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.options import QueryMeta
 from proconsul.rpc import methods
@@ -82,6 +83,7 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.FEDERATION_STATE_LIST: _ALL,
     methods.FEDERATION_STATE_LIST_MESH_GATEWAYS: _ALL,
     methods.OPERATOR_USAGE: _ALL,
+    methods.MACHINES_MISSING_TOKENS: [{"held": (HeldToken("agent", "restricted"),)}],
     methods.ACL_TOKEN_READ: [
         {"token_id": IDS[0], "token_id_type": "accessor"},
         {"token_id": "restricted", "token_id_type": "secret"},

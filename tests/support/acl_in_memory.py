@@ -33,6 +33,7 @@ class AclInMemory:
         self.server.datacenter = datacenter
         defaults = {"enabled": True, "default_policy": "deny", "enable_token_replication": True}
         self.server.config = SimpleNamespace(
+            agent_ca=SimpleNamespace(enabled=False),
             acl=AclSettings(**{**defaults, **settings}),
             identity=Identity("n", "id", datacenter, "dc1"),
             state_dir=data_dir,

@@ -106,7 +106,7 @@ class ServerInMemory:
         self.config = ServerConfig(**asdict(common), lan=None)  # type: ignore[arg-type]
         self.datacenter, self.blocking_limits = "dc1", BlockingLimits()
         self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
-        self.consistent = 0
+        self.consistent, self.is_empty = 0, False
         self.refuses = 0
         self.raft: Any = RaftInMemory()
         context: Any = self

@@ -12,6 +12,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.app.server_core import ServerCore
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
@@ -23,11 +24,13 @@ from proconsul.net.http import Request, Response
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import RequestLimits
-from proconsul.rpc.table import EndpointTable
+from proconsul.rpc.methods import MACHINES_MISSING_TOKENS
+from proconsul.rpc.table import Cost, Endpoint, EndpointTable
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.subsystem import Subsystem
 from proconsul.settings.acl import AclSettings
 from proconsul.settings.limits import Rates
 from tests.support.configs import changed, runtime_config
@@ -112,6 +115,7 @@ class HttpInMemory:
     def _add_other_subsystems(self) -> None:
         context = self.context
         context.config = changed(context.config, connect_enabled=True)
+        claims = TokenClaims(context, asyncio.Lock())
         others = (
             access_control(context, self.tokens),
             certificate_authority(context, None),
@@ -119,6 +123,7 @@ class HttpInMemory:
             intentions(context),
             prepared_queries(context, self.tokens, list),
             virtual_ips(context),
+            Subsystem([Endpoint(MACHINES_MISSING_TOKENS, Cost.POINT, claims.missing)]),
         )
         added = [endpoint for subsystem in others for endpoint in subsystem.endpoints]
         context.table = EndpointTable([*context.table, *added])

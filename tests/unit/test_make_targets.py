@@ -46,6 +46,9 @@ def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
         assert in_ci == runs("test-all", folder, marks), marks
         if "soak" in marks and folder in WITH_PEERS:
             assert (in_ci, runs("soak", folder, marks)) == (0, 1), marks
+        elif "soak" in marks:
+            assert in_ci == 0, marks
+            assert runs("soak", folder, marks), marks
         else:
             assert in_ci == 1, marks
 

@@ -21,6 +21,11 @@ from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.fields import Field, declared_fields
+from proconsul.domain.system_metadata import (
+    ONLY_LISTED_KEYS,
+    SystemMetadataEntry,
+    SystemMetadataRequest,
+)
 from proconsul.util.errors import WireError
 from proconsul.util.unsupported import KINDS, NAMESPACES, asks_nothing, explain_field, explain_path
 
@@ -40,6 +45,9 @@ def requirements(value: Any) -> list[Requirement]:
 
 def guarded_requirements(value: Any) -> list[Requirement]:
     """Returns the parts of a request or a row that some build of proconsul cannot store."""
+    row = value.entry if isinstance(value, SystemMetadataRequest) else value
+    if isinstance(row, SystemMetadataEntry) and row.key == ONLY_LISTED_KEYS:
+        return [Requirement("the list of machines", Capability.MEMBERSHIP)]
     return _search(value, _is_guarded)
 
 
@@ -50,7 +58,7 @@ def guarded_needs(found: Iterable[Requirement]) -> Capability:
 
 def may_be_guarded(struct: type) -> bool:
     """Returns False if `guarded_requirements` is empty for all rows of this type."""
-    return struct is list or _may_hold(struct, _is_guarded)
+    return struct in (list, SystemMetadataEntry) or _may_hold(struct, _is_guarded)
 
 
 def without_guarded_fields(value: Any, kept: Capability = Capability.NONE) -> Any:

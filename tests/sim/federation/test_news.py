@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from io import BytesIO
+
 import pytest
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import raw_time
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
 from proconsul.federation.membership.protocol import Hello, Session
+from proconsul.raft.snapshot_archive import read_archive
 from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
+from proconsul.state.portability import examine
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation.federation import Federation
@@ -35,7 +40,7 @@ def primary_of(server: Machine) -> str:
 
 
 @pytest.mark.parametrize("moved", ["gw1", "gw2"])
-@pytest.mark.parametrize("is_promoted", [False, True])
+@pytest.mark.parametrize("is_promoted", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_a_denial_arrives_after_the_only_gateway_has_moved(
     federation: Federation, moved: str, is_promoted: bool
 ) -> None:
@@ -167,3 +172,10 @@ def test_a_server_with_a_damaged_file_gets_the_record_back(federation: Federatio
     s2.power_on()
     federation.until(lambda: "dc1/s3/" in (s2.data / "membership.json").read_text())
     federation.until(s2.is_ready)
+
+
+def test_the_state_keeps_out_builds_that_would_ignore_the_record(federation: Federation) -> None:
+    for server in small(federation, 2):
+        with federation.snapshot(server.datacenter).open("rb") as archive:
+            read_archive(archive, state := BytesIO())
+        assert examine([state.getvalue()])[0].needed == Capability.MEMBERSHIP

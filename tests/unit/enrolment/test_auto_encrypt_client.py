@@ -100,7 +100,7 @@ async def test_the_certificate_is_renewed_and_got_anew_once_it_expired(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     expired = asyncio.Event()
-    monkeypatch.setattr(module, "_expired", lambda _pem: expired.is_set())
+    monkeypatch.setattr(module, "_is_invalid", lambda _pem: expired.is_set())
     client, servers, tls = await _made()
     await client.obtain()
     first = tls.auto.cert_pem

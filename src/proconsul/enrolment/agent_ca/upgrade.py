@@ -38,6 +38,7 @@ from proconsul.domain.federation.membership import (
     Row,
 )
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.system_metadata import ONLY_LISTED_KEYS
 from proconsul.pki.agent_proofs import AgentCertificate
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
@@ -174,9 +175,13 @@ async def import_state(context: ServerContext) -> None:
 
 
 async def finish(context: ServerContext) -> None:
-    """A leader routine, which is idle once only listed keys count."""
-    while not context.membership.refresh().is_strict:
+    """A leader routine, which is idle once only listed keys count, and older builds can no longer start."""
+    membership, metadata = context.membership, context.store.metadata
+    while not (membership.refresh().is_strict and metadata.row(ONLY_LISTED_KEYS).value):
         try:
+            if membership.current.is_strict:
+                await context.set_metadata(ONLY_LISTED_KEYS, "true")
+                continue
             await _announce(context)
             await (_end if context.config.identity.is_primary else _copy_trust)(context)
         except (ProconsulError, TimeoutError) as error:

@@ -37,6 +37,8 @@ log = logging.getLogger("proconsul.federation")
 
 INTERVAL_S = 30.0
 """Between two exchanges with one partner, if nothing has changed."""
+UNMANAGED_INTERVAL_S = 300.0
+"""Without the managed CA there are no revocations, so a restored partner can wait longer."""
 RETRY_S_MIN, RETRY_S_MAX = 0.25, 8.0
 PARTNERS_S = 2.0
 GREETING_S, TRANSFER_S = 5.0, 120.0
@@ -151,7 +153,7 @@ class MembershipExchange:
                 pause_s = backoff.fail()
             else:
                 backoff.reset()
-                pause_s = INTERVAL_S
+                pause_s = INTERVAL_S if self._is_managed else UNMANAGED_INTERVAL_S
             await self._membership.next_change(sent, pause_s)
 
     # -- one exchange
