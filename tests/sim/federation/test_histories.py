@@ -9,6 +9,9 @@ from tests.support.histories.runner import play
 
 SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 951)
 """They take two minutes. Each of them has found a fault."""
+SHRUNK = {
+    "a removed datacenter vouches for a retired root": "0 single single single; remove dc3 +1; rotate +15; lose_disk dc1 0 +1",
+}
 
 
 @pytest.mark.slow
@@ -26,3 +29,11 @@ def test_these_histories_have_every_kind_of_step() -> None:
 
 def test_the_text_in_a_report_repeats_the_history() -> None:
     assert History.parse(str(generate(1))) == generate(1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("text", SHRUNK.values(), ids=SHRUNK)
+def test_a_fault_that_a_history_found_stays_fixed(text: str) -> None:
+    outcome = play(History.parse(text))
+    if outcome.failure:
+        pytest.fail(outcome.report(), pytrace=False)

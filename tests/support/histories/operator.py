@@ -145,6 +145,15 @@ class Operator:
                 ):
                     service.deploy()
 
+    def enrol_unlisted(self) -> None:
+        """After a lost datacenter, the runbook says to check that the list has the expected machines."""
+        for machine in self._ledger.machines if self._rebuilt else ():
+            with suppress(AssertionError):
+                rows = self._federation.server().get("/v1/operator/machines")["Machines"]
+                if machine.units and machine.name not in {row["Node"] for row in rows}:
+                    self.enrol(machine)
+                    self.remedies.append(f"enrol the unlisted {machine}")
+
     def follow_remedies(self, *, is_first: bool) -> None:
         """Carries out what the status of each datacenter names, with all alternatives that may apply."""
         steps: list[Any] = []

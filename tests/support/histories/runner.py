@@ -139,6 +139,8 @@ class _Run:
             status, before = _problem(invariants.status_is_green, self._ledger), len(remedies)
             if status and rounds < ROUNDS:
                 self._operator.follow_remedies(is_first=not rounds)
+            if 0 < rounds < ROUNDS:
+                self._operator.enrol_unlisted()
             self._note(f"{problem.splitlines()[0]:.200}; remedies: {remedies[before:]}")
             if rounds and len(remedies) == before:
                 assert status, f"the status is green, but {problem}"

@@ -171,9 +171,12 @@ class Rebuild:
                     " `proconsul snapshot restore`. Otherwise recover its quorum with peers.json, or"
                     " stop it and move its directory raft away"
                 )
-        if is_enrolled or self._force or any(row.record for row in survivors):
+        accepting = {row.route.datacenter for row in survivors if row.record}
+        if is_enrolled or self._force or primary in accepting - {name}:
             return
-        if others := sorted({row.route.datacenter for row in survivors} - {name}):
+        # One refusal outweighs the others, since a removed datacenter still accepts an old snapshot.
+        ignored = {name, *accepting, *identity.record.roles.removed}
+        if others := sorted({row.route.datacenter for row in survivors} - ignored):
             raise CommandError(
                 f"{others[0]} does not accept this server. A snapshot can enrol one only in the primary,"
                 " and only until the CA is rotated or one of its servers is revoked. If"
@@ -181,9 +184,11 @@ class Rebuild:
                 f" `proconsul federation promote -force {others[0]}` there. {self._invite()}. If"
                 f" {others[0]} no longer belongs to the federation, add -force instead"
             )
-        if survivors:
+        if accepting:
+            return
+        if own := [row for row in survivors if row.route.datacenter == name]:
             raise CommandError(
-                f"A server of {survivors[0].route.describe()} runs, and does not accept this one. Stop it,"
+                f"A server of {own[0].route.describe()} runs, and does not accept this one. Stop it,"
                 " and run this command there, since it still has its key"
             )
         if primary != name and not self._has_key:
