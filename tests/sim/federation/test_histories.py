@@ -10,7 +10,9 @@ from tests.support.histories.runner import play
 SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 951)
 """They take two minutes. Each of them has found a fault."""
 SHRUNK = {
-    "a removed datacenter vouches for a retired root": "0 single single single; remove dc3 +1; rotate +15; lose_disk dc1 0 +1",
+    "a removed datacenter vouches for a retired root": (
+        "0 single single single; remove dc3 +1; rotate +15; lose_disk dc1 0 +1"
+    ),
 }
 
 
