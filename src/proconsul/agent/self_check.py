@@ -15,12 +15,19 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog.types import MESH_GATEWAY
+from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
 from proconsul.domain.errors import DomainError, NoServersError
-from proconsul.domain.federation.self_check import ERROR_CHARS_MAX, QUERY, SELF_CHECK_S, SelfCheck
+from proconsul.domain.federation.self_check import (
+    ERROR_CHARS_MAX,
+    ID_CHARS_MAX,
+    PROXIES_MAX,
+    QUERY,
+    SELF_CHECK_S,
+    SelfCheck,
+)
 from proconsul.gossip.core.serf import QueryEvent
 from proconsul.mesh.ca.leaf import LeafManager
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import TaskScope, gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
 
@@ -73,9 +80,26 @@ class SelfChecker:
                     for kind, secret, permits in self._uses()
                     if not await self._allows(secret, permits)
                 }
+                stale = await self._stale_proxies()
         except (ProconsulError, TimeoutError) as error:
             return replace(found, rpc_error=str(error)[:ERROR_CHARS_MAX] or "timeout")
-        return replace(found, bad_tokens=tuple(sorted(bad)))
+        return replace(found, bad_tokens=tuple(sorted(bad)), stale_proxies=stale)
+
+    async def _stale_proxies(self) -> tuple[str, ...]:
+        async def works(proxy: NodeService) -> bool:
+            token = self._local.service_token(proxy.id)
+            name = proxy.proxy.destination_service_name or proxy.service
+            return not token or await self._allows(
+                token, lambda authorizer: authorizer.service_write(name)
+            )
+
+        proxies = [
+            row for row in self._local.services().values() if row.kind not in ("", MESH_GATEWAY)
+        ]
+        results = zip(proxies, await gather_in_order(*map(works, proxies)), strict=True)
+        return tuple(
+            sorted(proxy.id[:ID_CHARS_MAX] for proxy, is_ok in results if not is_ok)[:PROXIES_MAX]
+        )
 
     async def _connect(self) -> None:
         """Opens a new connection, because TLS has verified the open ones only when they began."""

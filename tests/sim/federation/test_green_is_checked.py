@@ -13,6 +13,7 @@ from proconsul.domain.federation.states import InspectRequest
 from proconsul.rpc import methods
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import Service
 from tests.support.simulation.thief import Thief
 
 pytestmark = pytest.mark.slow
@@ -150,4 +151,15 @@ def test_the_remedy_works_if_the_gateways_of_both_sides_have_moved(
     assert "set `primary_gateways`" in t1.status().output
     (t1.config / "local.hcl").write_text(f'primary_gateways = ["{s1.public_address}:8443"]')
     t1.restart()
+    federation.until(s1.status)
+
+
+def test_a_sidecar_whose_token_a_restore_has_deleted_is_named(federation: Federation) -> None:
+    s1, c1 = federation.add_datacenter("dc1", s1="server,gateway", c1="client")
+    snapshot, api = federation.snapshot("dc1"), Service(c1, "api")
+    federation.until(s1.status)
+    s1.run(f"snapshot restore {snapshot}")
+    federation.until(lambda: "api-sidecar-proxy" in s1.status().output, 40)
+    assert not s1.status()
+    api.deploy()
     federation.until(s1.status)

@@ -143,6 +143,9 @@ class Operator:
                 if service.machine in ledger.machines and not (
                     known and service.name in service.machine.units
                 ):
+                    assert known or not self._federation.server(datacenter).status(), (
+                        f"{service.label} has lost its token"
+                    )
                     service.deploy()
 
     def enrol_unlisted(self) -> None:

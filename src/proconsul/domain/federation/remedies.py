@@ -33,6 +33,7 @@ class Action(StrEnum):
     RESTART_GATEWAY = "restart-gateway"
     SET_GATEWAY_FLAG = "set-gateway-flag"
     SET_GATEWAY_TOKEN = "set-gateway-token"
+    SET_PROXY_TOKEN = "set-proxy-token"
     RUN_GATEWAY = "run-gateway"
     ADD_GATEWAY = "add-gateway"
     SET_PRIMARY_GATEWAYS = "set-primary-gateways"
@@ -65,6 +66,8 @@ _TEXTS: dict[str, str] = {
     "proconsul-gateway.service.d/10-setup.conf, and run `systemctl daemon-reload`",
     Action.SET_GATEWAY_TOKEN: "on {where}, copy the secret `gateway` from machine-tokens.json in the data "
     "directory to /etc/proconsul/tokens/gateway",
+    Action.SET_PROXY_TOKEN: "on {where}, register the services of {command} again with new tokens, and "
+    "restart their Envoys with those, or deregister them",
     Action.RUN_GATEWAY: "on {where}, restart the gateway as `{command}` "
     "(under systemd, by its unit proconsul-gateway)",
     Action.ADD_GATEWAY: "run `{command}`; on a new machine, run `proconsul setup -join -` with that line",

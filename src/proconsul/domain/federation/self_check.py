@@ -11,7 +11,7 @@ from msgspec import Struct
 QUERY = "proconsul:self-check"
 SELF_CHECK_S = 1.2
 """An agent responds within this time."""
-ERROR_CHARS_MAX = 200
+ERROR_CHARS_MAX, PROXIES_MAX, ID_CHARS_MAX = 200, 3, 64
 """Serf allows 1024 bytes for a response."""
 
 
@@ -27,3 +27,5 @@ class SelfCheck(Struct, frozen=True):
     """The kinds of its tokens that are unknown, or lack the permissions for their purpose."""
     bad_leaves: int = 0
     """How many certificates that its proxies use are not valid."""
+    stale_proxies: tuple[str, ...] = ()
+    """The IDs of some proxies whose token no longer works. Envoy then keeps its last intentions."""

@@ -18,6 +18,7 @@ class Finding(StrEnum):
     MACHINE_SILENT = "machine-silent"
     MACHINE_LOCKED_OUT = "machine-locked-out"
     MACHINE_TOKEN = "machine-token"
+    PROXY_TOKEN = "proxy-token"
     MACHINE_GATEWAY = "machine-gateway"
     LEAF_INVALID = "leaf-invalid"
     CLOCK_SKEW = "clock-skew"

@@ -107,6 +107,14 @@ def _evaluate(
             f"these tokens of the machine {node} are unknown or lack their permissions: {kinds}",
             remedy + enrol,
         )
+    if proxies := tuple(
+        name if name.isprintable() else ascii(name) for name in check.stale_proxies
+    ):
+        yield Finding.PROXY_TOKEN.row(
+            f"proxies on {node} get no new intentions, because their tokens are unknown or lack"
+            f" permissions: {', '.join(map(repr, proxies))}",
+            (Step(Action.SET_PROXY_TOKEN, datacenter, (node,), proxies),),
+        )
     if check.bad_leaves:
         yield Finding.LEAF_INVALID.row(
             f"proxies on {node} use {check.bad_leaves} certificates that are expired or not yet valid",
