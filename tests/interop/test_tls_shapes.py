@@ -70,6 +70,8 @@ class Program:
             **self._paths(),
             "verify_server_hostname": True,
             "log_level": "warn",
+            # On a busy machine, Consul 1.8 needs more than the default for a chain of P-521 keys.
+            "limits": {"rpc_handshake_timeout": "60s", "https_handshake_timeout": "60s"},
         }
         grpc = {} if self.is_old else {"tls": {"grpc": {"verify_incoming": True}}}
         self.server = agents.server(
