@@ -78,12 +78,26 @@ async def create(
     )
     warnings = _warnings(context, site) if SERVER in roles else ()
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
+    await _revoke_planted(context, site.datacenter)
     await context.membership.commit(admitting)
     log.info(
         "created an invitation: id=%s datacenter=%s roles=%s uses=%d",
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
     )  # fmt: skip
     return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
+
+
+async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
+    """Revokes the keys of a later incarnation, which only an intruder can have listed before it began."""
+    record, now_s = context.membership.current, context.unix_ns() // 10**9
+    if datacenter not in record.roles.removed:
+        return
+    if planted := [
+        Revocation(Revoked.KEY, row.key_id, now_s, "listed before its datacenter was admitted")
+        for row in record.machines.values()
+        if row.datacenter == datacenter and row.incarnation > record.roles.incarnation(datacenter)
+    ]:
+        await context.membership.commit(*planted)
 
 
 def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:

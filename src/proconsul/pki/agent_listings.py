@@ -24,23 +24,28 @@ def sign_listing(signer: Signer, row: RowT) -> RowT:
     """Returns the row with the signer's public key and signature."""
     private = load_key(signer.key)
     assert isinstance(private, ec.EllipticCurvePrivateKey)
-    public = private.public_key().public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
     signature = private.sign(_signed_bytes(row), ec.ECDSA(hashes.SHA256()))
-    return replace(row, signer=public.hex(), signature=signature.hex())
+    return replace(row, signer=_encoded(private.public_key()), signature=signature.hex())
 
 
 def signer_of(row: ListedMachine | Endorsement) -> str:
     """Returns the ID of the key that has signed the row, or "" if it has no valid signature.
 
-    Anybody can sign a row. The caller decides whether that key counts.
+    Anybody can sign a row. The caller decides whether that key counts. Only one spelling of the key and
+    the signature is valid, or anybody could derive further and larger rows from a signed one.
     """
     try:
-        point = bytes.fromhex(row.signer)
+        point, signature = bytes.fromhex(row.signer), bytes.fromhex(row.signature)
         public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
-        public.verify(bytes.fromhex(row.signature), _signed_bytes(row), ec.ECDSA(hashes.SHA256()))
+        public.verify(signature, _signed_bytes(row), ec.ECDSA(hashes.SHA256()))
     except (InvalidSignature, ValueError):
         return ""
-    return key_id(public).hex()
+    is_canonical = (row.signer, row.signature) == (_encoded(public), signature.hex())
+    return key_id(public).hex() if is_canonical else ""
+
+
+def _encoded(public: ec.EllipticCurvePublicKey) -> str:
+    return public.public_bytes(Encoding.X962, PublicFormat.CompressedPoint).hex()
 
 
 def vouched(record: Membership, rows: Membership, issuers: Container[str] | None) -> Membership:
@@ -54,7 +59,7 @@ def vouched(record: Membership, rows: Membership, issuers: Container[str] | None
         return {
             row.key_id
             for row in known.valid_signers()
-            if issuers is None or row.datacenter in issuers
+            if row.key_id and (issuers is None or row.datacenter in issuers)
         }
 
     found = Membership()

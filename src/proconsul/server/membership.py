@@ -79,7 +79,7 @@ class MembershipTracker:
         before, merged = self.current, self.current.merged(other)
         if merged == before:
             return
-        self.current = merged
+        self.current, previous = merged, self._identity.primary_datacenter
         self.on_change(merged)
         latest, primary = self.roles.latest, self.roles.primary(self.configured_primary)
         if latest != before.roles.latest or primary != self._identity.primary_datacenter:
@@ -89,6 +89,11 @@ class MembershipTracker:
                 primary, latest.epoch, latest.primary, self.configured_primary,
             )  # fmt: skip
             self.on_promotion()
+        if before.machines:
+            for name in sorted(
+                self.roles.issuers(primary) - before.roles.issuers(previous) - {primary}
+            ):
+                log.warning("a former primary may now list machines and roots: datacenter=%r", name)
         self.changed.fire()
 
     async def next_change(self, known: Membership, timeout_s: float = RECHECK_S) -> None:

@@ -68,7 +68,7 @@ def enrolments(record: Membership) -> list[list[ListedMachine]]:
     """Returns the rows of each enrolment, sorted by name. The present holder of a name comes last."""
     groups = defaultdict[object, list[ListedMachine]](list)
     for row in sorted(record.machines.values()):
-        groups[row.place, row.enrolment_id].append(row)
+        groups[row.place, row.enrolment_id, row.is_server].append(row)
     return sorted(
         groups.values(),
         key=lambda rows: (

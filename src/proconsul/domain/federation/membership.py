@@ -101,7 +101,7 @@ class ListedToken(Struct, frozen=True, order=True):
         """Returns True if the token belongs to this machine."""
         if self.enrolment_id:
             return self.enrolment_id == machine.enrolment_id
-        return not machine.signature and self.place == machine.place
+        return not (machine.signature or machine.invitation) and self.place == machine.place
 
     def merged(self, other: ListedToken) -> ListedToken:
         """Prefers the row that names its enrolment."""

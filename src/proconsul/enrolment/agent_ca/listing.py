@@ -21,6 +21,7 @@ from proconsul.pki.agent_listings import sign_listing, vouched
 from proconsul.pki.agent_proofs import AgentCertificate, verify_request
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
+from proconsul.server.membership_validation import well_formed
 
 log = logging.getLogger("proconsul.agent_ca")
 
@@ -79,7 +80,8 @@ async def recognise(
     record, key = membership.refresh(), (name.datacenter, name.node, held.key_id)
     if record.machine(*key) is None:
         rows = Membership.of(MACHINES.decode(listing)) if listing else Membership()
-        row = vouched(record, rows, record.roles.issuers(identity.primary_datacenter)).machine(*key)
+        rows = vouched(record, rows, record.roles.issuers(identity.primary_datacenter))
+        row = well_formed(context, name.datacenter, rows).machine(*key)
         if (
             not listing
             and name.datacenter == context.datacenter
@@ -114,7 +116,9 @@ def revocations_of(
     """
     # The key comes first: if the leader fails after that row, the next one revokes the signers.
     subjects = [(Revoked.KEY, machine.key_id), (Revoked.MACHINE, machine.enrolment_id)]
-    if machine.is_server and not record.revocation(Revoked.SIGNER, machine.key_id):
+    # The mark that its signers were replaced is not enough, since the server itself could have written it.
+    is_done = all(record.revocation(kind, machine.key_id) for kind in (Revoked.KEY, Revoked.SIGNER))
+    if machine.is_server and not is_done:
         held = (row for row in record.valid_signers() if row.datacenter == machine.datacenter)
         subjects += ((Revoked.SIGNER, row.key_id) for row in held)
     return [Revocation(kind, subject, at_s, reason) for kind, subject in subjects]

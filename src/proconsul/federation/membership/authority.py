@@ -13,6 +13,7 @@ from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
 from proconsul.server.context import ServerContext
+from proconsul.server.membership_validation import well_formed
 
 
 def authenticate(context: ServerContext, peer: PeerInfo, hello: Hello) -> None:
@@ -27,16 +28,17 @@ def authenticate(context: ServerContext, peer: PeerInfo, hello: Hello) -> None:
         return
     membership, identity = context.membership, context.config.identity
     if membership.refresh().machine(name, hello.node, peer.key_id) is None:
-        membership.learn(_introduced(context, hello))
+        membership.learn(well_formed(context, name, _introduced(context, peer, hello)))
     if reason := PeerAdmission(membership.current, identity).refusal(peer):
         raise DomainError(f"it comes from {reason}")
 
 
-def _introduced(context: ServerContext, hello: Hello) -> Membership:
+def _introduced(context: ServerContext, peer: PeerInfo, hello: Hello) -> Membership:
     """Returns what an unknown server has proved.
 
     Its row may be from a primary whose promotion has not arrived here. It then counts only together with
-    that promotion, so that no secondary's signer lists a machine unnoticed.
+    that promotion, so that no secondary's signer lists a machine unnoticed. Anybody can replay the rows of
+    others, so they prove no promotion.
     """
     from proconsul.pki.agent_listings import vouched  # it loads the X.509 library
 
@@ -51,7 +53,9 @@ def _introduced(context: ServerContext, hello: Hello) -> Membership:
         return found
     roles = record.roles.merged(Roles(claimed.history, (primary, claimed.latest.primary)))
     promoted = vouched(record, rows, roles.issuers(primary))
-    return promoted.merged(Membership(roles)) if promoted.machines else found
+    own = promoted.machine(hello.datacenter, hello.node, peer.key_id)
+    is_proved = own is not None and own.is_server and record.merged(promoted).belongs(own)
+    return promoted.merged(Membership(roles)) if is_proved else found
 
 
 def credible(context: ServerContext, sender: Hello, rows: Membership) -> Membership:

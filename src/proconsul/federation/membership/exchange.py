@@ -28,6 +28,7 @@ from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.server.context import ServerContext
+from proconsul.server.membership_validation import well_formed
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import LogDeduplicator
@@ -197,11 +198,7 @@ class MembershipExchange:
 
     def _learn(self, peer: PeerInfo, sender: Hello, rows: Membership) -> None:
         self._authenticate(peer, sender)  # it may have been revoked since its hello
-        now_ns, roles = self._context.unix_ns(), self._membership.roles
-        sound = {
-            name: row
-            for name, row in rows.datacenters.items()
-            if is_plausible(row, now_ns) and row.incarnation <= roles.incarnation(name)
-        }
-        rows = replace(rows, roles=Roles(), datacenters=sound)
-        self._membership.learn(authority.credible(self._context, sender, rows))
+        context, now_ns = self._context, self._context.unix_ns()
+        sound = {name: row for name, row in rows.datacenters.items() if is_plausible(row, now_ns)}
+        rows = authority.credible(context, sender, replace(rows, roles=Roles(), datacenters=sound))
+        self._membership.learn(well_formed(context, sender.datacenter, rows))

@@ -63,6 +63,10 @@ class Session:
 
     async def greet(self, own: Hello, authenticate: Callable[[Hello], None]) -> Hello:
         """Returns the other side's hello. `authenticate` raises if that side does not belong."""
+        # Only a peer that does not know us needs these rows, so they must not cut us off from the others.
+        for optional in ("endorsements", "machines"):
+            if len(msgspec.json.encode(own)) > HELLO_BYTES_MAX:
+                own = msgspec.structs.replace(own, **{optional: ()})
         return await self._swap(own, Hello, authenticate, HELLO_BYTES_MAX)
 
     async def reconcile(self, own: Summary, learn: Callable[[Membership], None]) -> None:

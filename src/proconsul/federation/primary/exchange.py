@@ -11,6 +11,8 @@ import hashlib
 import logging
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from proconsul.cluster.client_view import SERVERS_TAG, client_view, digest_of
 from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
 from proconsul.compat.capabilities import Capability
@@ -25,6 +27,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
+from proconsul.server.membership_validation import well_formed
 from proconsul.server.network import ServerNetwork
 from proconsul.server.replication.fingerprint import Fingerprint, federation_fingerprint
 from proconsul.server.routes import ServerRoutes
@@ -96,8 +99,22 @@ class RoleExchange:
             if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
                 # A promotion also deposes a primary that it did not know of, because files were edited.
                 roles = roles.merged(Roles(primaries=(self._identity.primary_datacenter,)))
-        self._membership.learn(Membership(roles))
+            roles = self._without_own_admission(datacenter, roles)
+        self._membership.learn(well_formed(self._context, datacenter, Membership(roles)))
         return True
+
+    def _without_own_admission(self, sender: str, roles: Roles) -> Roles:
+        """A secondary could otherwise undo its removal through a datacenter that has not heard of it yet.
+
+        During an upgrade, it has no signed row by which to remind a restored primary of its admission.
+        """
+        is_upgrading = (
+            self._context.config.agent_ca.enabled and not self._membership.current.is_strict
+        )
+        if is_upgrading or sender in (self._identity.primary_datacenter, *roles.removed):
+            return roles
+        others = {name: count for name, count in roles.removals.items() if name != sender}
+        return replace(roles, removals=others)
 
     def _is_same_federation(self, theirs: RolesResponse) -> bool:
         """Datacenters in one WAN pool may each be their own primary, and then share no data."""

@@ -237,8 +237,14 @@ class ReplicatedTokens:
         )
 
     def superseded(self, rows: Sequence[t.ACLToken]) -> list[str]:
+        """A global token replaces a local one with its secret, as in Consul 1.16.
+
+        Otherwise any machine could stop replication, because it chooses the secrets of its own tokens.
+        """
         pairs = ((self._rows.token_by_accessor(row.accessor_id).value, row) for row in rows)
-        return [old.accessor_id for old, new in pairs if old and old.secret_id != new.secret_id]
+        reused = [old.accessor_id for old, new in pairs if old and old.secret_id != new.secret_id]
+        holders = (self._rows.token_by_secret(row.secret_id).value for row in rows)
+        return reused + [old.accessor_id for old in holders if old and old.local]
 
     def displaced(self, _rows: Sequence[t.ACLToken]) -> list[t.ACLToken]:
         """Tokens have no names."""

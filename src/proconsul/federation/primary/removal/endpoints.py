@@ -13,16 +13,18 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.invitations import OPEN
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
 from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.roles import ROLES
 from proconsul.enrolment.invitations import invitations_to, summarize
 from proconsul.enrolment.tokens import reconcile, stored_rows
 from proconsul.federation.primary.removal.enforcement import purge, purge_forever
-from proconsul.federation.primary.removal.exposures import exposures
+from proconsul.federation.primary.removal.exposures import exposures, listed_by
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.workers import compute
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
 
@@ -74,8 +76,8 @@ class _Removals:
             )
         stored, invitations = await stored_rows(context), invitations_to(context, target)
         tokens = tuple(accessor for accessor, row in stored.items() if row.datacenter == target)
-        roles, known = context.membership.refresh().roles, self._datacenters()
-        if not (tokens or invitations or target in {*known, *roles.removals, *roles.primaries}):
+        record, known = context.membership.refresh(), self._datacenters()
+        if not (tokens or invitations or target in known | _named_in(record)):
             return Removal(
                 f"there is no datacenter {target[:64]!r}: choose one of {_listed(known)}"
             )
@@ -97,7 +99,7 @@ class _Removals:
             tokens=tokens,
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, facts),
-            exposures=tuple(exposures(context)),
+            exposures=(*exposures(context), *await compute(listed_by, record, target)),
         )
 
     def _plan_undo(self, target: str) -> Removal:
@@ -172,6 +174,13 @@ class _Removals:
             ),
         )
         return responses
+
+
+def _named_in(record: Membership) -> set[str]:
+    """Returns all names of datacenters, since an intruder may have invented one in any kind of row."""
+    names = {*record.roles.removals, *record.roles.primaries, *record.datacenters}
+    names.update(row.datacenter for row in record.trust.signers)
+    return names.union(row.datacenter for row in record.machines.values())
 
 
 def _listed(names: Iterable[str]) -> str:

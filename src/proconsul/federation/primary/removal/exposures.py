@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proconsul.domain.enrolment.machines import GATEWAY
-from proconsul.domain.federation.membership import ListedMachine
+from proconsul.domain.federation.membership import ListedMachine, Membership
 from proconsul.domain.federation.removal import Exposure
 from proconsul.server.context import ServerContext
+
+MACHINES_NAMED_MAX = 20
 
 
 def exposures(context: ServerContext) -> Iterator[Exposure]:
@@ -31,6 +33,28 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
             " datacenter or a remaining one. In these cases, replace the CA (docs/how-to/operating.md)."
         )
     yield from _shared_secrets(context, of_server=True)
+
+
+def listed_by(record: Membership, datacenter: str) -> list[Exposure]:
+    """Returns the exposure of a former primary's power to list machines. It verifies every signature."""
+    primaries = {*record.roles.primaries, *(row.primary for row in record.roles.history)}
+    if datacenter not in primaries or not record.machines:
+        return []
+    from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
+
+    others = {row.key_id for row in record.trust.signers if row.datacenter != datacenter} - {""}
+    rows = (row for row in record.members() if row.datacenter != datacenter)
+    names = sorted({f"{row.datacenter}/{row.node}" for row in rows if signer_of(row) not in others})
+    shown = ", ".join(names[:MACHINES_NAMED_MAX]) or "none"
+    if len(names) > MACHINES_NAMED_MAX:
+        shown += f" and {len(names) - MACHINES_NAMED_MAX} more"
+    return [
+        Exposure(
+            "Any machine of another datacenter that it has listed as a former primary. After the rotation,"
+            f" revoke all that you do not know. No other datacenter has signed for these: {shown}.",
+            ("proconsul machines list",),
+        )
+    ]
 
 
 def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterator[Exposure]:

@@ -63,7 +63,8 @@ function nameOf({ Datacenter, Node }) {
 
 /** @param {Machine} machine */
 function key({ Keys }) {
-  return html`<span class="mono" title=${Keys.join(" ")}>${Keys[0].slice(0, KEY_CHARS)}</span>`;
+  const shown = Keys[0].slice(0, KEY_CHARS) + (Keys.length > 1 ? ` and ${Keys.length - 1} more` : "");
+  return html`<span class="mono" title=${Keys.join(" ")}>${shown}</span>`;
 }
 
 /** @param {string} at In RFC 3339, or empty. */

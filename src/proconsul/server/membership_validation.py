@@ -1,0 +1,147 @@
+"""Leaves out the rows of other servers that could not be stored, shown, sent on or superseded.
+
+No row is ever deleted, so such a row would outlast the revocation of its sender.
+`federation.membership.authority` decides who may report which of the well-formed rows.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+from msgspec import json
+
+from proconsul.domain.enrolment.agent_ca import Root, Trust
+from proconsul.domain.federation.membership import (
+    Endorsement,
+    ListedMachine,
+    ListedToken,
+    Membership,
+    Revocation,
+)
+from proconsul.domain.federation.roles import Roles
+from proconsul.server.context import ServerContext
+from proconsul.util.gocase import go_lower
+
+log = logging.getLogger("proconsul.federation")
+
+T = TypeVar("T")
+
+ROW_BYTES_MAX, ROLES_BYTES_MAX, TRUST_BYTES_MAX = 2 << 10, 48 << 10, 512 << 10
+PRIMARY_FACTOR = 4
+"""The primary may exceed the last two limits, so that it can remove a datacenter that has filled them."""
+UNIX_S_MAX = 253_402_300_799
+"""The end of the year 9999."""
+_DATACENTER = re.compile(r"[a-z0-9_-]{1,63}")
+
+
+def well_formed(context: ServerContext, sender: str, rows: Membership) -> Membership:
+    """Returns the well-formed rows that the datacenter `sender` has reported. Others cause a warning."""
+    primaries = context.config.identity.primary_datacenter, rows.roles.latest.primary
+    is_privileged = sender in (context.datacenter, *primaries)
+    valid = _Validator(context.membership.current, context.unix_ns(), is_privileged).filter(rows)
+    if valid != rows:
+        log.warning(
+            "ignoring malformed rows of the membership record, check the servers that sent them:"
+            " datacenter=%s", sender,
+        )  # fmt: skip
+    return valid
+
+
+@dataclass(frozen=True)
+class _Validator:
+    record: Membership
+    now_ns: int
+    is_privileged: bool
+    """True if the sender's datacenter is the primary, or ours."""
+
+    def filter(self, rows: Membership) -> Membership:
+        roles = rows.roles if self._are_valid_roles(rows.roles) else Roles()
+        merged = self.record.roles.merged(roles)
+        return Membership(
+            roles,
+            rows.trust if self._is_valid_trust(rows.trust) else Trust(),
+            _where(rows.datacenters, lambda row: _has_existed(row.name, row.incarnation, merged)),
+            _where(rows.machines, lambda row: _is_valid_machine(row, merged)),
+            _where(rows.revocations, lambda row: _is_storable(row) and 0 <= row.at_s <= UNIX_S_MAX),
+            _where(rows.endorsements, self._is_valid_endorsement),
+            _where(rows.tokens, _is_storable),
+        )
+
+    def _is_count(self, number: int) -> bool:
+        """The limit grows with time, so that the greatest accepted number soon has a successor."""
+        return 0 <= number <= (1 << 32) + self.now_ns // 10**9
+
+    def _fits(self, ours: object, merged: object, bytes_max: int) -> bool:
+        factor = PRIMARY_FACTOR if self.is_privileged else 1
+        return merged == ours or len(json.encode(merged)) <= bytes_max * factor
+
+    def _are_valid_roles(self, roles: Roles) -> bool:
+        counts, numbers = [*roles.removals.values()], list[int]()
+        for row in roles.history:
+            counts += row.epoch, row.removals
+            numbers += row.at_ns, row.index, *(index for _, index in row.replicated)
+        return (
+            all(map(self._is_count, counts))
+            and all(0 <= number < 1 << 63 for number in numbers)
+            and self._fits(self.record.roles, self.record.roles.merged(roles), ROLES_BYTES_MAX)
+        )
+
+    def _is_valid_trust(self, trust: Trust) -> bool:
+        ours = self.record.trust
+        return (
+            self._fits(Trust(), trust, TRUST_BYTES_MAX)
+            and self._fits(ours, ours.merged(trust), TRUST_BYTES_MAX)
+            and all(
+                _DATACENTER.fullmatch(row.datacenter) and _is_id(row.key_id)
+                for row in trust.signers
+            )
+            and all(self._is_count(root.generation) and _is_readable(root) for root in trust.roots)
+        )
+
+    def _is_valid_endorsement(self, row: Endorsement) -> bool:
+        return _is_id(row.signer) and _is_id(row.signature) and self._is_valid_trust(row.trust)
+
+
+def _where(rows: Mapping[str, T], is_valid: Callable[[T], bool]) -> dict[str, T]:
+    return {key: row for key, row in rows.items() if is_valid(row)}
+
+
+def _is_id(text: str, length_max: int = 255) -> bool:
+    """The state ignores the case of keys, so a row in upper case would overwrite another one there."""
+    return len(text) <= length_max and text.isprintable() and text == go_lower(text)
+
+
+def _is_storable(row: ListedMachine | ListedToken | Revocation) -> bool:
+    return _is_id(row.id, ROW_BYTES_MAX) and len(json.encode(row)) <= ROW_BYTES_MAX
+
+
+def _has_existed(datacenter: str, incarnation: int, roles: Roles) -> bool:
+    """A row of a later incarnation would begin to count when the name is admitted again."""
+    is_name = _DATACENTER.fullmatch(datacenter) is not None
+    return is_name and 0 <= incarnation <= roles.incarnation(datacenter)
+
+
+def _is_valid_machine(row: ListedMachine, roles: Roles) -> bool:
+    return (
+        _is_storable(row)
+        and _has_existed(row.datacenter, row.incarnation, roles)
+        and all(map(_is_id, (row.node, row.key_id, row.enrolment_id, row.invitation, *row.roles)))
+        and 0 <= row.enrolled_s <= UNIX_S_MAX
+    )
+
+
+def _is_readable(root: Root) -> bool:
+    """Returns True if the root is exactly one certificate, of its generation."""
+    # These load the X.509 library.
+    from proconsul.pki.agent_ca import oldest_generation
+    from proconsul.pki.certificates import CertificateError, load_certificate, pem_of
+
+    try:
+        is_single = pem_of(load_certificate(root.certificate)) == root.certificate
+        return is_single and oldest_generation(root.certificate) == root.generation
+    except (CertificateError, ValueError):
+        return False
