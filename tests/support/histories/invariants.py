@@ -80,7 +80,9 @@ def calls_stay_out(ledger: Ledger, expulsion: Expulsion, datacenters: Iterable[s
     called = [ledger.services[name][1] for name in datacenters if name in ledger.services]
     if expulsion.datacenter not in ledger.datacenters:
         for web, api in product(expulsion.callers, called):
-            assert not web.calls(api), f"the removed {web.label} calls {api.label}"
+            if web.calls(api):  # A sidecar whose token a restore has deleted gets no updates.
+                token = api.machine.http("GET", "/v1/acl/token/self?stale", token=api.token)
+                assert token.status == 403, f"the removed {web.label} calls {api.label}"
 
 
 def expelled_stay_out(ledger: Ledger) -> None:
