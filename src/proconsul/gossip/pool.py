@@ -208,7 +208,7 @@ class GossipPool:
         try:
             joined = await self._gossip_loop.run(self._join(targets, ignore_old))
         except JoinError as error:
-            if not await self._has_refreshed_keys(error):
+            if not await self._has_refreshed_keys(error):  # noqa: ASYNC120 - a cancelled join needs no error
                 raise
             joined = await self._gossip_loop.run(self._join(targets, ignore_old))
         await self._drain_events()
