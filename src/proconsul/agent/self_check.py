@@ -117,7 +117,7 @@ class SelfChecker:
         await self._core.pool.probe(servers[-1].destination, clock() + SELF_CHECK_S)
 
     def _uses(self) -> Iterator[tuple[str, str, Callable[[Authorizer], bool]]]:
-        """Yields the kind and the secret of each token, with a permission that it cannot do without."""
+        """Yields the kind and the secret of each token, with a permission that it needs."""
         tokens, node = self._tokens, self._identity.node_name
         yield "agent", tokens.agent, lambda authorizer: authorizer.node_write(node)
         if tokens.dns:

@@ -59,7 +59,7 @@ class RpcAudit:
         event.object |= objects.of_response(method, request, response)
 
     def note_secrets(self, event: AuditEvent, method: Method, request: Any, response: Any) -> None:
-        """Has a read recorded if its response contains tokens' secrets or gossip keys."""
+        """Marks a read for the audit log if its response contains tokens' secrets or gossip keys."""
         if secrets := disclosures.disclosed(method, response):
             event.is_routine = False
             event.principal = event.principal or self.log.identify(request.token)

@@ -1,4 +1,4 @@
-"""Decides by the membership record with whom an agent talks (ADR 38, rule 4).
+"""Uses the membership record to decide which peers an agent accepts (ADR 38, rule 4).
 
 OpenSSL has verified the chain by then. With the managed CA that proves little, since every server holds a
 signer. With another CA, only the removal of whole datacenters is enforced.

@@ -42,7 +42,7 @@ class Roster(Struct, frozen=True):
     """The enrolled machines of one datacenter."""
 
     members: Sequence[ListedMachine]
-    """They hold their names."""
+    """The listed machines, whose names are taken."""
     plans: Sequence[Machine]
     """The recorded results of `plan`. Those of older machines are lost."""
 

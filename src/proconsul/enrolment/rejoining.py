@@ -32,7 +32,7 @@ REJOIN_S = 5.0
 
 
 class Rejoiner:
-    """It acts whenever a join fails because of the keys."""
+    """Fetches the gossip keys whenever a join fails because of them."""
 
     def __init__(
         self,

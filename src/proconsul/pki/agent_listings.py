@@ -1,4 +1,4 @@
-"""Signs and verifies rows of the membership record, so that they count whoever presents them (ADR 38)."""
+"""Signs and verifies rows of the membership record, so that any peer can present them (ADR 38)."""
 
 from __future__ import annotations
 

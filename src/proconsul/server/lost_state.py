@@ -1,4 +1,4 @@
-"""Recognises a server of `proconsul setup` that once had state, and must not found anything (ADR 40).
+"""Recognises a server of `proconsul setup` that once had state, and must not bootstrap again (ADR 40).
 
 New ACLs, a new CA for the mesh or an empty catalog would replace what the survivors still work with.
 """

@@ -102,7 +102,7 @@ class MembershipTracker:
             await self.changed.wait(timeout_s)
 
     def storable(self, record: Membership) -> dict[str, str]:
-        """Returns the rows that belong into Raft.
+        """Returns the rows that belong in Raft.
 
         Without the managed CA, these are only the roles: any row keeps servers of Consul 1.8 out.
         """

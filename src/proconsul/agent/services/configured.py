@@ -25,7 +25,7 @@ class ConfiguredDefinitions:
         self._given: tuple[Sequence[ServiceDefinition], Sequence[CheckDefinition]] = ((), ())
         self._registrations, self._state = registrations, state
         self._services: dict[str, NodeService] = {}
-        """By ID."""
+        """The configured services, by ID."""
         self._checks: set[str] = set()
         """IDs."""
 

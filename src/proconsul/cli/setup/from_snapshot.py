@@ -44,7 +44,7 @@ from proconsul.wire.raft import RaftPeer, Suffrage
 
 
 class Rebuild:
-    """Its methods raise `CommandError`, `ProconsulError` and `OSError`."""
+    """Rebuilds one server. Its methods raise `CommandError`, `ProconsulError` and `OSError`."""
 
     def __init__(self, plan: Plan, parsed: Parsed, config: AgentConfig) -> None:
         """Reads the snapshot. `config` is the server's future configuration."""

@@ -67,7 +67,7 @@ class SavedState:
         return next(filter(None, (*names, *(node.datacenter for node in self.agents()))), "")
 
     def primary(self, record: Membership) -> str:
-        """Returns the primary according to `record`. Without a promotion, it holds the key of the root."""
+        """Returns the primary according to `record`. Before any promotion, that is the root key's holder."""
         trust = record.merged(self.record).trust
         founders = (row.datacenter for row in trust.signers if row.key_id == trust.roots[-1].key_id)
         return record.roles.latest.primary or next(founders, self.datacenter())
@@ -77,7 +77,7 @@ class SavedState:
         return [parse_host_port(peer.address) for peer in self._meta.configuration.servers]
 
     def datacenters(self, record: Membership) -> set[str]:
-        """Returns all that the snapshot or `record` knows, except for removed ones."""
+        """Returns the datacenters that the snapshot or `record` knows, except for removed ones."""
         known = {state.datacenter for state in self.store.federation.all().value}
         return known.union(record.datacenters) - record.roles.removed
 

@@ -70,14 +70,14 @@ class ServerIdentity:
         )
 
     def knowing(self, *copies: Membership) -> ServerIdentity:
-        """Returns it with these copies merged into its record."""
+        """Returns the identity with these copies merged into its record."""
         record = self.record
         for copy in copies:
             record = record.merged(copy)
         return replace(self, record=record)
 
     def without_predecessors(self) -> ServerIdentity:
-        """Returns it with a record in which the lost machines of the same name are ended."""
+        """Returns the identity with a record in which the lost machines of the same name are revoked."""
         if (own := self.row) is None:
             return self
         namesakes = self.record.members(own.datacenter, own.node)

@@ -62,7 +62,7 @@ class Survivor:
 
 
 def credible(survivors: Sequence[Survivor], known: Membership) -> list[Survivor]:
-    """Returns those that no copy excludes. If two exclude each other, neither is believed."""
+    """Returns the survivors that no copy excludes. If two exclude each other, neither is believed."""
     left = [survivor for survivor in survivors if not survivor.is_excluded_by(known)]
     copies = [survivor.record for survivor in left if survivor.record]
     return [survivor for survivor in left if not any(map(survivor.is_excluded_by, copies))]

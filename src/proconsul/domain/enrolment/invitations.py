@@ -95,7 +95,7 @@ class Invitation(msgspec.Struct, frozen=True):
     uses: tuple[Machine, ...] = ()
     """A restore may lose some, but the membership record still names the invitation of each machine."""
     incarnation: Annotated[int, Capability.MEMBERSHIP] = 0
-    """Of `datacenter`."""
+    """The incarnation of `datacenter` for which the invitation was made."""
 
     @property
     def id(self) -> str:

@@ -54,7 +54,7 @@ class ListedMachine(Struct, frozen=True, order=True):
     """Revocations and tokens refer to this. Agents of older builds change their key, and keep this ID."""
     roles: tuple[str, ...]
     incarnation: int = 0
-    """Of its datacenter."""
+    """The incarnation of its datacenter at the time of the enrolment."""
     invitation: str = ""
     enrolled_s: int = 0
     signer: str = ""
@@ -80,7 +80,7 @@ class ListedMachine(Struct, frozen=True, order=True):
 
 
 class ListedToken(Struct, frozen=True, order=True):
-    """A token that ends with its machine."""
+    """A token that is revoked with its machine."""
 
     id: str
     """The hash of the secret."""
@@ -119,7 +119,7 @@ class Revoked(StrEnum):
 
 
 class Revocation(Struct, frozen=True, order=True):
-    """Ends something for ever."""
+    """Permanently invalidates a machine, key, signer, invitation or token."""
 
     kind: Revoked
     subject: str
@@ -229,7 +229,7 @@ class Membership(Struct, frozen=True):
         )
 
     def encode(self) -> dict[str, str]:
-        """Returns the rows of the system metadata. Those that end something come first."""
+        """Returns the rows of the system metadata. Removals and revocations come first."""
         rows = {ROLES.key(): ROLES.encode(self.roles)} if self.roles != Roles() else {}
         rows |= _encode(REVOCATIONS, self.revocations) | _encode(ENDORSEMENTS, self.endorsements)
         if self.trust.roots:
@@ -238,7 +238,7 @@ class Membership(Struct, frozen=True):
         return rows | _encode(DATACENTERS, self.datacenters)
 
     def merged(self, other: Membership) -> Membership:
-        """Returns what follows from both copies. It never undoes a removal, a revocation or an epoch."""
+        """Returns the merge of both copies. It never undoes a removal, a revocation or an epoch."""
         return Membership(
             self.roles.merged(other.roles),
             self.trust.merged(other.trust),
@@ -264,7 +264,7 @@ class Membership(Struct, frozen=True):
         ]
 
     def latest_endorsements(self) -> tuple[Endorsement, ...]:
-        """Returns those that a server shows to a peer that may not know it."""
+        """Returns the endorsements that a server shows to a peer that may not know it."""
         rows = sorted(self.endorsements.values(), key=lambda row: (row.rank, row.id))
         return tuple(rows[-ENDORSEMENTS_SHOWN:])
 

@@ -49,7 +49,7 @@ class ServerKeys:
         self._data_dir, self._caller = data_dir, InsecureCaller(tls, identity.domain, source)
         self._record = self._saved = membership_file.read(data_dir)
         self._digest = ""
-        """Of the last view that was accepted."""
+        """The digest of the last view that was accepted."""
         self._learning = asyncio.Lock()
         self.hints = RoleHints(self._follow_hint, SERVERS_TAG)
         self._enforce()

@@ -53,7 +53,7 @@ log = logging.getLogger("proconsul.agent_ca")
 
 POLL_S, CALL_S = 1.0, 5.0
 KEYS_MAX = 256
-"""Of one machine. An agent of an older build needs another at each renewal."""
+"""The limit of keys per machine. An agent of an older build needs a new key at each renewal."""
 
 
 def has_listed(record: Membership, datacenter: str) -> bool:

@@ -45,7 +45,7 @@ class TokenClaims:
         return request
 
     async def missing(self, request: c.TokenWatch, _call: Call) -> c.MissingTokens:
-        """Blocks until another set of the tokens is missing in this datacenter."""
+        """Blocks until the set of tokens that are missing in this datacenter changes."""
         held = request.held[: len(TOKEN_KINDS)]
 
         def query() -> QueryResult[tuple[str, ...]]:

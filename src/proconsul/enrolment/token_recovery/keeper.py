@@ -142,6 +142,6 @@ class TokenKeeper:
         return {kind for kind, secret in in_use if token_hash(secret) in self._own.retired}
 
     async def _replace_retired(self) -> None:
-        """The agent can change neither the gateway's file nor its running Envoy."""
+        """Switches to the new secrets, except for the gateway's, whose file the agent cannot write."""
         for kind in sorted(self._outdated().intersection(self._own.secrets) - {GATEWAY}):
             await self._agent.replace(kind, self._own.secrets[kind])

@@ -19,7 +19,7 @@ class OwnTokens(msgspec.Struct, frozen=True):
     """The content of the file."""
 
     secrets: dict[str, str] = {}
-    """By kind."""
+    """The current secrets, by kind of token."""
     retired: tuple[str, ...] = ()
     """The hashes of deleted secrets, which the configuration may still have."""
 

@@ -33,7 +33,7 @@ def admit_by(
 
 
 def _roots_for_skipped(record: Membership) -> tuple[str, ...]:
-    """Returns all roots there ever were, if the last rotation has left a datacenter behind.
+    """Returns all roots, including retired ones, if the last rotation has left a datacenter behind.
 
     It can then return by its listed keys. A retired root admits no other key.
     """

@@ -37,7 +37,7 @@ from proconsul.wire.memberlist_crypto import Keyring
 log = logging.getLogger("proconsul.federation")
 
 INTERVAL_S = 30.0
-"""Between two exchanges with one partner, if nothing has changed."""
+"""The interval between two exchanges with one partner, if nothing has changed."""
 UNMANAGED_INTERVAL_S = 300.0
 """Without the managed CA there are no revocations, so a restored partner can wait longer."""
 RETRY_S_MIN, RETRY_S_MAX = 0.25, 8.0
@@ -46,7 +46,7 @@ GREETING_S, TRANSFER_S = 5.0, 120.0
 
 
 class MembershipExchange:
-    """One server's part. It is idle unless the servers manage the CA, or federate through gateways."""
+    """Runs the exchanges. It is idle unless the servers manage the CA, or federate through gateways."""
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 `setup -from-snapshot` merges the copies of the membership record that it can reach. The others may be
 reachable only through this datacenter's gateways, which need a server. Those are therefore served first.
-Everybody else sees a datacenter without a leader, and goes on with what it has.
+All other callers see a datacenter without a leader, and keep their cached data.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK, methods.AGENT_CA_
 
 
 class RecoveryGate:
-    """One server's part."""
+    """Refuses the calls that a server must not serve until its datacenter has recovered."""
 
     def __init__(
         self, context: ServerContext, lan: GossipPool, exchange: MembershipExchange

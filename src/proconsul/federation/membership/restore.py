@@ -1,4 +1,4 @@
-"""Merges the membership record into a snapshot before it is restored, so that no server ever serves less."""
+"""Merges the membership record into a snapshot before it is restored, so that the record is never rewound."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ IDLE_STREAMS_MAX = 32
 """Idle streams that one connection keeps for later calls."""
 DIAL_TIMEOUT_S = 10.0
 REFUSALS_MAX, REFUSED_PAUSE_S = 3, (0.02, 2.0)
-"""In TLS 1.3, a dial succeeds before the server refuses our certificate. After so many such connections,
+"""In TLS 1.3, a dial succeeds before the server refuses our certificate. After this many such connections,
 dials wait with backoff, or each retry of a revoked agent's queries would cost the server a handshake."""
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""

@@ -22,7 +22,7 @@ RETURNED_MAX = 256
 
 
 async def before_write(context: ServerContext, token: ACLToken, original: ACLToken | None) -> None:
-    """Lists a clone of a machine's token, or a token with such a description, so that it ends with that.
+    """Lists a token that clones a machine's token or its description, to be revoked with the machine.
 
     Raises `RequestError` for a token that would not resolve.
     """

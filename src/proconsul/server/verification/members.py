@@ -34,7 +34,7 @@ from proconsul.wire.raft import RaftPeer
 log = logging.getLogger("proconsul.server")
 
 REFUTED_S = 60.0
-"""After a server has contradicted a hint that it is gone, it may be silent for this long and only fail."""
+"""For this long after a server has refuted a hint that it is gone, silence marks it only as failed."""
 WARN_AFTER_FAILURES = 6
 _GONE = {MemberStatus.FAILED: MemberEventKind.FAILED, MemberStatus.LEFT: MemberEventKind.LEAVE}
 

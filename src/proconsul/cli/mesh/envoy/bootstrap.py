@@ -217,7 +217,7 @@ def hide_token(bootstrap: Bootstrap) -> Bootstrap:
 
 
 def _token_filters() -> list[Mapping[str, Any]]:
-    """It takes a filter, because Envoy expands no variables in the `initial_metadata` of xDS."""
+    """A filter is needed, because Envoy expands no variables in the `initial_metadata` of xDS."""
     prefix = "type.googleapis.com/envoy.extensions.filters.http"
     header = {"key": TOKEN_KEY, "value": f"%ENVIRONMENT({TOKEN_VARIABLE})%"}
     change = {"append": {"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}}

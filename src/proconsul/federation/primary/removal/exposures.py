@@ -13,7 +13,7 @@ MACHINES_NAMED_MAX = 20
 
 
 def exposures(context: ServerContext) -> Iterator[Exposure]:
-    """Yields them in the order in which to close them, so that no old secret reveals a new one."""
+    """Yields a removal's exposures in the order to close them, so that no old secret reveals a new one."""
     config = context.config
     if not config.federates_through_gateways:
         yield Exposure(
@@ -58,7 +58,7 @@ def listed_by(record: Membership, datacenter: str) -> list[Exposure]:
 
 
 def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterator[Exposure]:
-    """Yields those of one revoked machine, in the order in which to close them."""
+    """Yields the exposures of one revoked machine, in the order in which to close them."""
     if machine.is_server:
         is_strict = context.membership.current.is_strict
         yield Exposure(
