@@ -23,6 +23,7 @@ from proconsul.domain.federation.self_check import (
     PROXIES_MAX,
     QUERY,
     SELF_CHECK_S,
+    TOO_SLOW,
     SelfCheck,
 )
 from proconsul.gossip.core.serf import QueryEvent
@@ -82,7 +83,7 @@ class SelfChecker:
                 }
                 stale = await self._stale_proxies()
         except (ProconsulError, TimeoutError) as error:
-            return replace(found, rpc_error=str(error)[:ERROR_CHARS_MAX] or "timeout")
+            return replace(found, rpc_error=str(error)[:ERROR_CHARS_MAX] or TOO_SLOW)
         return replace(found, bad_tokens=tuple(sorted(bad)), stale_proxies=stale)
 
     async def _stale_proxies(self) -> tuple[str, ...]:

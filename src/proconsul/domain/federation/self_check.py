@@ -11,6 +11,7 @@ from msgspec import Struct
 QUERY = "proconsul:self-check"
 SELF_CHECK_S = 1.2
 """An agent responds within this time."""
+TOO_SLOW = f"no response in {SELF_CHECK_S} s, so it or the servers may be overloaded"
 ERROR_CHARS_MAX, PROXIES_MAX, ID_CHARS_MAX = 200, 3, 64
 """Serf allows 1024 bytes for a response."""
 

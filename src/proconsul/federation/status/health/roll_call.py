@@ -15,7 +15,7 @@ from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.membership import ListedMachine
 from proconsul.domain.federation.remedies import GONE, NO_HELP, Action, Step, provided, wait
-from proconsul.domain.federation.self_check import QUERY, SELF_CHECK_S, SelfCheck
+from proconsul.domain.federation.self_check import QUERY, SELF_CHECK_S, TOO_SLOW, SelfCheck
 from proconsul.domain.federation.states import usable
 from proconsul.federation.status import faults
 from proconsul.federation.status.health.findings import Finding
@@ -27,7 +27,7 @@ from proconsul.server.context import ServerContext
 
 QUERY_S = SELF_CHECK_S + 0.6
 ATTEMPTS = 2
-"""Responses are single packets, which can be lost."""
+"""Responses are single packets, which can be lost, and a busy machine can miss one deadline."""
 FINDINGS_MAX = 32
 
 
@@ -63,12 +63,14 @@ def _checks_itself(member: Member) -> bool:
 async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, SelfCheck]:
     checks: dict[str, SelfCheck] = {}
     for _ in range(ATTEMPTS):
-        if nodes <= checks.keys():
+        if all(node in checks and checks[node].rpc_error != TOO_SLOW for node in nodes):
             break
         result = await lan.query(QUERY, b"", QueryParams(timeout_s=QUERY_S), enough=responders)
         for node, data in result.responses.items():
             with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as silent
-                checks[node.lower()] = msgspec.msgpack.decode(data, type=prepared(SelfCheck))
+                check = msgspec.msgpack.decode(data, type=prepared(SelfCheck))
+                if check.rpc_error != TOO_SLOW or node.lower() not in checks:
+                    checks[node.lower()] = check
     return checks
 
 
