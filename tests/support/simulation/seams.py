@@ -21,6 +21,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
+from functools import cache
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
@@ -29,6 +30,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from proconsul.app import agent
 from proconsul.mesh.xds.server import XdsServer
+from proconsul.net import tls
 from proconsul.raft.store import DiskFull, LmdbStore
 from proconsul.runtime.loops import EventLoop, LoopThread
 from tests.support.simulation.commands import BlockingSocket, block_on
@@ -125,6 +127,8 @@ def _certificate_clock(patch: pytest.MonkeyPatch) -> None:
         return wrapped
 
     _replace(patch, ssl.SSLContext, "wrap_bio", wrap)
+    if hasattr(tls, "_key_id"):  # It is pure, and takes 5 % of a history's time.
+        patch.setattr(tls, "_key_id", cache(tls._key_id))
 
 
 def _randomness(patch: pytest.MonkeyPatch, rng: random.Random) -> None:
