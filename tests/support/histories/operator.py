@@ -60,6 +60,9 @@ class Operator:
     def enrol(self, machine: Machine, invitation: str = "") -> None:
         roles = "".join(f" -role {role}" for role in machine.roles)
         invitation = invitation or self._federation.invite(machine.datacenter, roles)
+        if machine.running:  # The name of a living machine cannot be taken.
+            machine.stop("agent", "gateway")
+            self._federation.sleep(30)
         result = self._federation.enrol_again(machine, f"-join {invitation}")
         assert result, result.output
 

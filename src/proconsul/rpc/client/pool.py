@@ -15,6 +15,7 @@ from typing import TypeAlias, cast
 
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.stream import PushStream, Refusal
+from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
@@ -42,8 +43,9 @@ IDLE_STREAMS_MAX = 32
 """Idle streams that one connection keeps for later calls."""
 DIAL_TIMEOUT_S = 10.0
 REFUSALS_MAX, REFUSED_PAUSE_S = 3, (0.02, 2.0)
-"""In TLS 1.3, a dial succeeds before the server refuses our certificate. After this many such connections,
-dials wait with backoff, or each retry of a revoked agent's queries would cost the server a handshake."""
+"""After this many refused certificates, dials back off, or each retry of a query would cost a handshake. A
+connection without data counts, because in TLS 1.3 a dial succeeds before the server refuses ours."""
+_REFUSED = TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""
 WINDOWS_BYTES_MAX = 64 << 20
@@ -291,13 +293,16 @@ class ConnectionPool:
 
     async def _dial_shared(self, key: ConnectionKey) -> PooledConnection | ProconsulError:
         last = self._connections.get(key)
-        refusals = last.refusals if last else self._broken.get(key, 0)
+        refusals = max(last.refusals if last else 0, self._broken.get(key, 0))
         try:
             if refusals > REFUSALS_MAX:
                 await Backoff(*REFUSED_PAUSE_S, failures=refusals - REFUSALS_MAX).wait()
             connection = await self._dial(key[0])
             connection.refusals_before = refusals
         except ProconsulError as error:
+            is_refusal = isinstance(error.__cause__, _REFUSED) and not self._is_remote(key[0])
+            if is_refusal and len(self._broken) < BROKEN_MAX:  # other datacenters fail fast instead
+                self._broken[key] = refusals + 1
             return error  # returned, not raised, so that the scope does not log a crashed task
         else:
             self._adopt(key, connection)
