@@ -185,7 +185,7 @@ class Operator:
             return [machine for machine in machines if machine.name in step["Nodes"]]
         servers = [machine for machine in machines if machine.is_server]
         return {
-            "a server": servers[:1],
+            "a server": [server for server in servers if server.running][:1],
             "every server": servers,
             "every agent": machines,
             "the gateway": [machine for machine in machines if machine.is_gateway],
