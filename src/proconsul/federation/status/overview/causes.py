@@ -165,6 +165,8 @@ def _consequences(
         yield from ((vague, cause) for cause in (*known, *outgoing) if cause)
         if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}", ""):
             yield f"{blame.REPLICATION}/{name}", cut
+    if keys in nodes:
+        yield f"{blame.HEALTH}/{Finding.GOSSIP_KEY}", keys
     findings = [fault for fault in nodes if fault in _FOLLOW_A_CUT]
     yield from product(findings, cuts.values())
     yield from _mutual_blame(cuts, nodes)

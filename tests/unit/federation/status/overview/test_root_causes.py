@@ -45,3 +45,8 @@ def test_the_last_gateway_cuts_the_mesh_although_servers_connect_directly() -> N
 
 def test_a_mere_timeout_is_explained_by_a_known_fault_of_that_datacenter() -> None:
     assert list(causes({"a/c": "datacenter/c", "b/c": "gateway/c"}).values()) == [["a/c", "b/c"]]
+
+
+def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them() -> None:
+    found = causes({"a/c": "gossip-key/", "c/a": "health/gossip-key"})
+    assert list(found) == ["The gossip keys differ"]
