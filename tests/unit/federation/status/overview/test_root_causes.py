@@ -48,5 +48,8 @@ def test_a_mere_timeout_is_explained_by_a_known_fault_of_that_datacenter() -> No
 
 
 def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them() -> None:
-    found = causes({"a/c": "gossip-key/", "c/a": "health/gossip-key"})
-    assert list(found) == ["The gossip keys differ"]
+    links = [
+        rows.Link(State.DEGRADED, Problem("gossip-key", "Reason.", fault=fault), "a", to)
+        for to, fault in {"b": "gossip-key/", "c": "health/gossip-key"}.items()
+    ]
+    assert [cause.id for cause in root_causes("a", "a", [], links)] == ["gossip-key/"]
