@@ -143,10 +143,9 @@ class Operator:
                 known = self._federation.server().http(
                     "GET", "/v1/acl/token/self", token=service.token
                 )
-                if service.machine in ledger.machines and not (
-                    known and service.name in service.machine.units
-                ):
-                    assert known or not self._federation.server(datacenter).status(), (
+                has_sidecar = service.name in service.machine.units
+                if service.machine in ledger.machines and not (known and has_sidecar):
+                    assert not (has_sidecar and self._federation.server(datacenter).status()), (
                         f"{service.label} has lost its token"
                     )
                     service.deploy()
