@@ -18,7 +18,7 @@ READ_BYTES = 256 << 10
 
 
 def amend(state: BinaryIO, index: int, amendment: Amendment) -> None:
-    """Rewrites the file. `index` is the snapshot's last. It blocks, and raises `RestoreError`."""
+    """Rewrites the file. `index` is the last one in use. It blocks, and raises `RestoreError`."""
     fsm = Fsm()
     try:
         state.seek(0)

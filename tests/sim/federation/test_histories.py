@@ -7,7 +7,7 @@ import pytest
 from tests.support.histories.generator import WEIGHTS, History, generate
 from tests.support.histories.runner import play
 
-SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 951)
+SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951)
 """They take two minutes. Each of them has found a fault."""
 SHRUNK = {
     "a removed datacenter vouches for a retired root": (

@@ -84,7 +84,8 @@ def merging_commands(
 def metadata_commands(rows: dict[str, str], restored: Store) -> Iterator[bytes]:
     """Yields the commands that write rows of the system metadata. An empty value deletes its row."""
     for key, value in rows.items():
-        if restored.metadata.row(key).value != value:
+        # A new index of the CA makes all agents check in, since their confirmations were rewound.
+        if restored.metadata.row(key).value != value or (value and key == AGENT_CA.key()):
             entry = SystemMetadataEntry(key, value)
             request = SystemMetadataRequest(op=UPSERT if value else DELETE, entry=entry)
             yield encode_command(MessageType.SYSTEM_METADATA, request)

@@ -244,7 +244,9 @@ class Autopilot:
         allowed, why = ap.may_remove(voters, dead, max(config.min_quorum, SERVERS_MIN))
         if not allowed:
             log.debug("Failed to remove dead servers: error=%s", why)
-            return
+            if not (stale and self._knows_all_listed_servers()):
+                return
+            failed = []
         for member in failed:
             await self._force_leave(member)
         for peer in stale:
@@ -252,6 +254,13 @@ class Autopilot:
                 continue
             log.info("Attempting removal of stale server: id=%s address=%s", peer.id, peer.address)
             await self._raft.remove_server(peer.id, self._deadline())
+
+    def _knows_all_listed_servers(self) -> bool:
+        """If True, any other peer of Raft was revoked or replaced, and can never vote again."""
+        record = self._context.membership.current
+        known = {meta.node.lower() for _, meta in self._members().values()}
+        listed = {row.node for row in record.members(self._context.datacenter) if row.is_server}
+        return record.is_strict and listed <= known
 
     def _failed(self, peers: tuple[RaftPeer, ...]) -> tuple[list[Member], list[Member]]:
         """Returns the failed members in two lists: voters, and servers without a vote."""

@@ -216,7 +216,8 @@ class Snapshots:
                 raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
             await self._check(state, force=force)
             if (amendment := self._amendment()) is not None:
-                await asyncio.to_thread(amend, state, meta.index, amendment)
+                index = max(meta.index, self._raft.applied_index)
+                await asyncio.to_thread(amend, state, index, amendment)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             replacing = self._replace(meta, state, for_state.pop_all())
