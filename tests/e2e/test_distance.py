@@ -22,6 +22,12 @@ def test_long_responses_are_fast_and_forgotten_connections_are_replaced(worlds: 
     network = NetnsNetwork()
     with worlds(spec, network) as world:
         proof.ready(world, 120)
+
+        def gossips() -> None:
+            if not counter(world, world.servers("dc1")[0], "consul.federation.packet_conn.reused"):
+                raise Missing("a connection for packets")
+
+        until(gossips, "gossip has a connection that can be forgotten")
         primary, secondary = (world.api(host, 30) for host in world.gateways())
         for number in range(16):
             primary.kv_put(f"large/{number}", "x" * 500_000)
