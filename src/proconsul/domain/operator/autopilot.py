@@ -106,8 +106,8 @@ def is_healthy(
 
 
 def stable_since(healthy: bool, before: ServerHealth | None, now_ns: int) -> Raw:
-    """Returns the time since which a server has had its present health."""
-    if before is None or before.healthy is not healthy:
+    """Returns the time since which a server has had its present health, or since the clock went back."""
+    if before is None or before.healthy is not healthy or before.stable_since_ns > now_ns:
         return raw_bytes(encode_time(now_ns))
     return before.raw_stable_since
 

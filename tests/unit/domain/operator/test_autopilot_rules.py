@@ -85,3 +85,8 @@ def test_never_so_many_dead_servers_that_the_quorum_goes(
     may_remove, why = ap.may_remove(voters, dead, minimum)
     assert may_remove is allowed
     assert why.startswith("allowed" if allowed else "denied")
+
+
+def test_a_clock_that_goes_back_does_not_delay_a_vote_until_it_has_caught_up() -> None:
+    before = ap.ServerHealth(healthy=True, raw_stable_since=ap.stable_since(True, None, 10**15))
+    assert ap.stable_since(True, before, 10**9) == ap.stable_since(True, None, 10**9)
