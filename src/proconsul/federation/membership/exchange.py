@@ -41,7 +41,7 @@ INTERVAL_S = 30.0
 UNMANAGED_INTERVAL_S = 300.0
 """Without the managed CA there are no revocations, so a restored partner can wait longer."""
 RETRY_S_MIN, RETRY_S_MAX = 0.25, 8.0
-PARTNERS_S = 2.0
+PARTNERS_S, STARTING_S = 2.0, 4.0
 GREETING_S, TRANSFER_S = 5.0, 120.0
 
 
@@ -106,6 +106,11 @@ class MembershipExchange:
 
     async def serve(self, stream: Stream) -> None:
         """Answers the call of another server."""
+        if self._is_managed and not (
+            self._membership.current.machines or self._routes.heard_from_leader()
+        ):
+            # Its first start with this build. Until Raft has the state, the caller would seem to be refused.
+            await self._membership.changed.wait(STARTING_S)
         try:
             if self._is_enabled:
                 await self._exchange(stream, is_caller=False)
