@@ -9,6 +9,8 @@ import signal
 from asyncio.subprocess import Process, SubprocessStreamProtocol
 from collections.abc import AsyncIterator, Mapping, Sequence
 
+from typing_extensions import override
+
 from proconsul.util.errors import ProconsulError
 
 END_S = 5.0
@@ -18,6 +20,13 @@ BUFFER_BYTES = 65536
 
 class CommandFailed(ProconsulError):
     """The command could not be started. Its `__cause__` is the system's error."""
+
+
+class _Streams(SubprocessStreamProtocol):
+    @override
+    def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
+        """A command need not read its input. asyncio would log that as an error that nobody retrieved."""
+        super().pipe_connection_lost(fd, exc if fd else None)
 
 
 class RunningCommand:
@@ -99,7 +108,7 @@ async def start_command(
     loop = asyncio.get_running_loop()
     try:
         transport, streams = await loop.subprocess_exec(
-            lambda: SubprocessStreamProtocol(BUFFER_BYTES, loop),
+            lambda: _Streams(BUFFER_BYTES, loop),
             *argv,
             stdin=asyncio.subprocess.PIPE if stdin else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import time
@@ -34,6 +35,11 @@ async def test_a_command_that_is_over_before_its_input_was_written_is_no_fault(
 
     monkeypatch.setattr(asyncio.StreamWriter, "write", write)
     assert await output("exit 3", b"x") == (b"", 3)
+
+
+async def test_input_that_a_command_does_not_read_leaves_no_error_in_the_loop() -> None:
+    assert await output("exec <&-; sleep 0.1", bytes(1 << 20)) == (b"", 0)
+    gc.collect()  # A future reports its exception when it is collected.
 
 
 async def test_without_input_a_command_reads_its_end_immediately() -> None:
