@@ -67,7 +67,9 @@ class Verifier:
         deadline = now + (WAN_TIMEOUT_S if self._is_remote(to) else LAN_TIMEOUT_S)
         try:
             stream = await self._dialer.dial(to, Purpose.RPC_MULTI, deadline)
-            connection = PooledConnection(cast("PushStream", stream), now, idle_streams_max=0)
+            # The stream stays open. The peer would confirm its end, and the kernel resets a connection
+            # that is closed with unread bytes, which Consul logs as an error.
+            connection = PooledConnection(cast("PushStream", stream), now, idle_streams_max=1)
             try:
                 member, describes_itself = await self._ask(connection, to, hint, deadline)
                 await connection.aclose()
