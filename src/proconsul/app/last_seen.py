@@ -26,11 +26,7 @@ _FILE = "last-seen"
 def refuse_stale_data(data_dir: Path, age_s_max: float) -> None:
     """Raises `ConfigError` for old data, except in a recovery or a migration from Consul. It blocks."""
     path = raft_directory(data_dir) / _FILE
-    try:
-        age_s = time.time() - int(path.read_bytes())
-    except (OSError, ValueError):
-        return
-    if age_s > age_s_max and not (
+    if time.time() - _read(path) > age_s_max and not (
         path.with_name("peers.json").exists() or pending_digest(data_dir)
     ):
         raise ConfigError(
@@ -41,12 +37,27 @@ def refuse_stale_data(data_dir: Path, age_s_max: float) -> None:
 
 
 async def record_forever(data_dir: Path) -> None:
-    """Notes that this server runs: every hour, and when its clock is corrected."""
+    """Notes that this server runs: every hour, and when its clock is corrected.
+
+    The time never goes back, or a server that stops while its clock is behind could not start afterwards.
+    """
     path = raft_directory(data_dir) / _FILE
     while True:
         try:
-            await asyncio.to_thread(atomic_file.write, path, str(int(time.time())))
+            await asyncio.to_thread(_advance, path)
         except OSError as error:
             log.warning("cannot write %s: %s", path, error)
         async with until_clock_jumps():
             await asyncio.sleep(RECORD_S)
+
+
+def _read(path: Path) -> float:
+    """Returns the recorded Unix time, or the present one if there is none."""
+    try:
+        return int(path.read_bytes())
+    except (OSError, ValueError):
+        return time.time()
+
+
+def _advance(path: Path) -> None:
+    atomic_file.write(path, str(int(max(time.time(), _read(path)))))

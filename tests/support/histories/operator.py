@@ -65,6 +65,9 @@ class Operator:
             self._federation.sleep(30)
         result = self._federation.enrol_again(machine, f"-join {invitation}")
         assert result, result.output
+        for expulsion in self._ledger.expulsions if machine.is_server else ():
+            if expulsion.witnesses.issuperset(self._federation.servers(self._federation.primary)):
+                expulsion.witnesses.add(machine)  # It got the primary's copy with its certificate.
 
     def end_faults(self) -> None:
         """Expelled machines get their power back, too."""
