@@ -318,6 +318,45 @@ def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
     federation.add(name, "new", "client")
 
 
+@pytest.mark.parametrize("name", ["dc1", pytest.param("dc2", marks=soak)])
+def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_before_a_rotation(
+    federation: Federation, name: str
+) -> None:
+    two_datacenters(federation)
+    snapshot = save(federation, name)
+    retire_signer(federation, name, "rotation")
+    federation.server(name).lose_state()
+    for machine in federation.machines.values():
+        machine.clock_offset_s = 40 * 86400
+    federation.sleep(60)
+
+    federation.recover(name, snapshot)
+    assert_whole(federation, name)
+
+
+@soak
+def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
+    federation: Federation,
+) -> None:
+    two_datacenters(federation)
+    s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
+    retire_signer(federation, "dc1", "rotation")
+    s1.lose_state()
+    federation.cut([s1], [t1])
+    federation.cut([t1], [s1])
+    federation.recover("dc1", snapshot)
+    for machine in federation.machines.values():
+        machine.clock_offset_s = 40 * 86400
+    federation.sleep(30)
+    federation.heal()
+    federation.sleep(90)
+    assert "lost-datacenter.md" in (status := s1.status().output), status
+
+    s1.lose_state()
+    federation.recover("dc1", snapshot)
+    assert_whole(federation, "dc1")
+
+
 @soak
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
 def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(

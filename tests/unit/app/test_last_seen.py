@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -25,3 +26,14 @@ async def test_a_server_that_was_down_too_long_starts_only_for_a_recovery(tmp_pa
         refuse_stale_data(tmp_path, 3600)
     (tmp_path / "raft/peers.json").touch()
     refuse_stale_data(tmp_path, 3600)
+
+
+async def test_a_clock_that_is_behind_does_not_move_the_record_back(tmp_path: Path) -> None:
+    record, later = tmp_path / "raft/last-seen", str(int(time.time()) + 200 * 86400)
+    record.parent.mkdir()
+    record.write_text(later)
+    before = record.stat().st_ino
+    async with TaskScope("test") as scope:
+        _ = scope.spawn("record", record_forever(tmp_path))
+        await until(lambda: record.stat().st_ino != before)
+    assert record.read_text() == later

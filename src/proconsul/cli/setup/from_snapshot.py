@@ -179,13 +179,18 @@ class Rebuild:
         if others := sorted({row.route.datacenter for row in survivors} - ignored):
             raise CommandError(
                 f"{others[0]} does not accept this server. A snapshot can enrol one only in the primary,"
-                " and only until the CA is rotated or one of its servers is revoked. If"
-                f" `proconsul federation status` in {others[0]} names {name} as the primary, first run"
-                f" `proconsul federation promote -force {others[0]}` there. {self._invite()}. If"
-                f" {others[0]} no longer belongs to the federation, add -force instead"
+                f" and only until the CA is rotated or one of its servers is revoked. {self._enrol_by(others[0])}"
             )
         if accepting:
             return
+        others = sorted(self._saved.datacenters(identity.record) - {name})
+        if others and (fault := identity.validity.fault(time.time())):
+            # It could neither renew the certificate, nor reach a datacenter that has a signer.
+            raise CommandError(
+                f"The certificate of this server {fault}, and the snapshot is from before a rotation of"
+                " the CA. Check the clock, or choose a later snapshot. Otherwise the server needs an"
+                f" invitation. {self._enrol_by(primary if primary != name else others[0])}"
+            )
         if own := [row for row in survivors if row.route.datacenter == name]:
             raise CommandError(
                 f"A server of {own[0].route.describe()} runs, and does not accept this one. Stop it,"
@@ -196,6 +201,13 @@ class Rebuild:
                 f"The snapshot is of a secondary, and {primary} does not answer. {self._invite()}. If all"
                 f" other datacenters are lost for good, add -force instead, and then promote {name}"
             )
+
+    def _enrol_by(self, other: str) -> str:
+        return (
+            f"If `proconsul federation status` in {other} names {self._plan.datacenter} as the primary,"
+            f" first run `proconsul federation promote -force {other}` there. {self._invite()}. If"
+            f" {other} no longer belongs to the federation, add -force instead"
+        )
 
     def _invite(self) -> str:
         roles = "".join(f"-role {role} " for role in self._plan.roles)

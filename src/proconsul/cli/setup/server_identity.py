@@ -20,9 +20,10 @@ from proconsul.domain.federation.membership import ListedMachine, Membership, Re
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import claims_of
-from proconsul.pki.certificates import key_pem_of, load_key
+from proconsul.pki.certificates import facts_of, key_pem_of, load_key
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
+from proconsul.util.validity import Validity
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -55,6 +56,10 @@ class ServerIdentity:
         membership_file.write(data_dir, self.record)
         tls_files.write_listing(data_dir, self.row)
         tls_files.install(data_dir, self.key, self.issued)
+
+    @property
+    def validity(self) -> Validity:
+        return facts_of(self.issued.certificate).validity
 
     def tls(self) -> TlsContexts:
         chain, roots = self.issued.certificate, (self.issued.bundle,)

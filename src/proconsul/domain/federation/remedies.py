@@ -21,7 +21,7 @@ _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE
 """The arguments that only the operator knows. `SECRET` is printed by the preceding step."""
 NO_HELP, GONE = "that does not help", "it is gone for good"
 """The conditions of a second attempt, and of giving up a machine or a datacenter."""
-UNHEARD = "this datacenter has not reached that one since it was set up from a snapshot"
+UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
 
 
 class Action(StrEnum):

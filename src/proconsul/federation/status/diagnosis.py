@@ -39,6 +39,7 @@ _OUR_CERTIFICATE = {
     Cause.OUR_AUTHORITY_UNKNOWN,
     Cause.OUR_CERTIFICATE_REFUSED,
 }
+_OUTSIDE_VALIDITY = {Cause.EXPIRED, Cause.NOT_YET_VALID}
 _LOCAL_GATEWAY = {Cause.GATEWAY_SILENT, Cause.GATEWAY_ROUTES_NOTHING}
 _SUSPICIONS = {
     Suspect.WAN_ADDRESS: "the WAN address is wrong",
@@ -230,6 +231,11 @@ class Diagnosis:
     def server(self, node: str, failure: Failure, through: Sequence[ProbeOutcome]) -> Failure:
         """`through` are the diagnosed probes of the gateways on the route, ours first."""
         name = self.theirs.datacenter
+        is_self = (name, node) == (self.here, self.node)
+        if self.theirs.is_managed and is_self and failure.cause in _OUTSIDE_VALIDITY:
+            # With a signer it would have extended its certificate, and an old snapshot has none.
+            rebuild = provided(UNHEARD, (Step(Action.RESTORE, name),))
+            return replace(failure, remedy=renew(name, node) + rebuild)
         if failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
             holder = (self.here, self.node) if failure.cause in _OUR_CERTIFICATE else (name, node)
             if self.theirs.is_managed:
