@@ -115,6 +115,8 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """True if the handler may be tried without a task. It is abandoned at its first wait, and run again."""
     is_rate_limited: bool = True
     """True if calls count against `limits.request_limits`."""
+    needs_state: bool = True
+    """False if a server responds even while its datacenter recovers from the loss of its state."""
     is_routine: bool = True
     """True if the audit log records only denials, as for reads and heartbeats."""
     denies_in_response: bool = False

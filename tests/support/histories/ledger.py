@@ -35,6 +35,10 @@ class Expulsion:
     has_spread: bool = False
     """True once all servers and sidecars have had the chance to learn of it."""
 
+    @property
+    def is_removal(self) -> bool:
+        return self.command.startswith("federation remove")
+
 
 class Ledger:
     def __init__(self, federation: Federation) -> None:

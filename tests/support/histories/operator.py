@@ -52,9 +52,14 @@ class Operator:
         expulsion.witnesses = {self._federation.leader(server.datacenter)}
 
     def finish_expulsions(self, datacenter: str = "") -> None:
-        """Repeats the commands that failed, or of which no server has a record any more."""
+        """Repeats the commands that failed, or of which no server has a record any more.
+
+        A removal is not repeated once its name was invited again, since it would hit the successor.
+        """
         for expulsion in self._ledger.expulsions:
-            if not expulsion.witnesses and datacenter in ("", expulsion.datacenter):
+            name = expulsion.datacenter
+            is_outdated = expulsion.is_removal and name in self._ledger.datacenters
+            if not (expulsion.witnesses or is_outdated) and datacenter in ("", name):
                 self.expel(expulsion)
 
     def enrol(self, machine: Machine, invitation: str = "") -> None:
@@ -65,9 +70,6 @@ class Operator:
             self._federation.sleep(30)
         result = self._federation.enrol_again(machine, f"-join {invitation}")
         assert result, result.output
-        for expulsion in self._ledger.expulsions if machine.is_server else ():
-            if expulsion.witnesses.issuperset(self._federation.servers(self._federation.primary)):
-                expulsion.witnesses.add(machine)  # It got the primary's copy with its certificate.
 
     def end_faults(self) -> None:
         """Expelled machines get their power back, too."""

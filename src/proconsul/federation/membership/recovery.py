@@ -34,8 +34,15 @@ WAIT_S, RETRY_S = 45.0, 1.0
 SEARCH_NS = 72 * 3600 * 10**9
 """As long as gossip looks for a failed member."""
 SEARCH_PAUSE_S_MAX, JOINS_MAX = 15.0, 64
-_SHARED_DATA = ("ACL.", "ConfigEntry.", "ConnectCA.", "Intention.")
-_WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK, methods.AGENT_CA_ROTATE)
+_ENROLMENT = (
+    methods.INVITATION_CREATE,
+    methods.INVITATION_REDEEM,
+    methods.INVITATION_REVOKE,
+    methods.MACHINES_CLAIM_TOKENS,
+    methods.MACHINES_RETURN_TOKENS,
+)
+"""The only fenced writes that pass, because a lost gateway has to be replaced first."""
+_WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK)
 """A sidecar accepts no calls without its intentions, and a mesh gateway needs none."""
 
 
@@ -63,7 +70,7 @@ class RecoveryGate:
         if peer and method is methods.ENROLMENT_GOSSIP_KEYS:
             self._require_listed(peer)
         is_empty, name = self._context.is_empty, self._context.datacenter
-        if not (is_empty or self._awaited) or (method and method.name.startswith("Status.")):
+        if not (is_empty or self._awaited) or (method and not method.needs_state):
             return
         if is_empty:
             if peer is not None or method is not methods.ACL_BOOTSTRAP_TOKENS:
@@ -143,4 +150,4 @@ class RecoveryGate:
 
 def _is_withheld(method: Method) -> bool:
     """A primary may have been deposed since the snapshot, and must then accept no shared writes."""
-    return method in _WITHHELD or (method.is_fenced and method.name.startswith(_SHARED_DATA))
+    return method in _WITHHELD or (method.is_fenced and method not in _ENROLMENT)

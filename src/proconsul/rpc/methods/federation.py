@@ -30,7 +30,7 @@ FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.N
 INTERNAL_SERVER_DETAILS = Method("Internal.ServerDetails",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
 STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Routing.HERE,
-    access=Access.SERVERS, is_rate_limited=False)
+    access=Access.SERVERS, is_rate_limited=False, needs_state=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True)

@@ -42,15 +42,18 @@ class RaftStats(GoStruct, frozen=True, gc=False):
 
 # fmt: off
 # Operators must be able to repair an overloaded cluster, so most calls here have no rate limit.
-STATUS_PING = Method("Status.Ping", Empty | None, Empty, Routing.HERE, is_rate_limited=False)
-STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, Routing.DATACENTER, is_rate_limited=False)
+STATUS_PING = Method("Status.Ping", Empty | None, Empty, Routing.HERE, is_rate_limited=False,
+    needs_state=False)
+STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, Routing.DATACENTER, is_rate_limited=False,
+    needs_state=False)
 STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, Routing.DATACENTER,
-    is_rate_limited=False)
+    is_rate_limited=False, needs_state=False)
 STATUS_RAFT_STATS = Method("Status.RaftStats", RaftStatsRequest | None, RaftStats, Routing.HERE,
-    is_rate_limited=False)
+    is_rate_limited=False, needs_state=False)
 STATUS_CLOCK = Method("Status.Clock", o.DCSpecificRequest, f.ServerClock, Routing.DATACENTER,
-    is_rate_limited=False)
-STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, Routing.HERE, is_rate_limited=False)
+    is_rate_limited=False, needs_state=False)
+STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, Routing.HERE, is_rate_limited=False,
+    needs_state=False)
 
 OPERATOR_FOLLOW_PRIMARY = write("Operator.FollowPrimary", o.DCSpecificRequest, bool,
     owner=Owner.DATACENTER, is_rate_limited=False)

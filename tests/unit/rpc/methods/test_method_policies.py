@@ -56,6 +56,10 @@ def test_callers_without_a_certificate_can_only_obtain_one() -> None:
     }  # fmt: skip
 
 
+def test_a_recovering_datacenter_responds_to_everybody_only_about_its_status() -> None:
+    assert _names(lambda m: not m.needs_state) == _names(lambda m: m.name.startswith("Status."))
+
+
 def test_only_heartbeats_and_status_calls_are_writes_without_an_audit_record() -> None:
     assert _names(lambda m: m.is_routine and not m.is_read) == {
         "Coordinate.Update", "Session.Renew", "ACL.ReplicationStatus", "Internal.ReplicationProblems",
