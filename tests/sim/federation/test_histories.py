@@ -13,6 +13,9 @@ SHRUNK = {
     "a removed datacenter vouches for a retired root": (
         "0 single single single; remove dc3 +1; rotate +15; lose_disk dc1 0 +1"
     ),
+    "the primary returns with a retired root, and knows no other datacenter": (
+        "0 single single; rotate +15; lose_disk dc1 1 +1"
+    ),
 }
 
 

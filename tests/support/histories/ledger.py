@@ -20,6 +20,7 @@ class Snapshot:
     keys: frozenset[str]
     policies: frozenset[str]
     """Empty unless it is the primary's."""
+    rotations: int
 
 
 @dataclass
@@ -52,6 +53,8 @@ class Ledger:
         """The datacenters that have lost their state, with the age of the snapshot to recover from."""
         self.primaries = {"dc1"}
         """The datacenters that may be the primary, since the outcome of a promotion can be unknown."""
+        self.rotations = 0
+        """How often the operator has started a rotation of the agents' CA."""
         self.expulsions: list[Expulsion] = []
         self.services: dict[str, tuple[Service, Service]] = {}
         """The caller "web" and the called "api" of each datacenter."""
@@ -86,7 +89,7 @@ class Ledger:
         keys = frozenset(self.keys[datacenter])
         policies = frozenset(self.policies if self.primaries == {datacenter} else ())
         path = self.federation.snapshot(datacenter)
-        self.snapshots[datacenter].append(Snapshot(path, keys, policies))
+        self.snapshots[datacenter].append(Snapshot(path, keys, policies, self.rotations))
 
     def rewind(self, datacenter: str, age: int) -> Snapshot:
         """Returns a snapshot to restore, the newest for the age 0, and gives up the writes that it lacks."""

@@ -27,6 +27,10 @@ class Operator:
         self._ledger, self._federation = ledger, ledger.federation
         self._serials = count(1)
         self._rebuilt: set[str] = set()
+        self._outdated: set[str] = set()
+        """The datacenters that were last set up from a snapshot from before a rotation."""
+        self._refused: set[str] = set()
+        """Those of them that the status asks to set up again with an invitation."""
         self.has_moved = False
         """True once a gateway has a new address, which snapshots may lack."""
         self.remedies: list[str] = []
@@ -119,14 +123,25 @@ class Operator:
         via = " ".join(
             f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways
         )
+        via, others = (
+            via if self.has_moved else "",
+            [n for n in ledger.datacenters if n != datacenter],
+        )
         try:
-            federation.rebuild(first, snapshot.path, via if self.has_moved else "")
+            if datacenter in self._refused:
+                federation.rebuild_invited(first, snapshot.path, via, others)
+            else:
+                federation.rebuild(first, snapshot.path, via)
         finally:
             if federation.primary != primary:
                 ledger.primaries.add(federation.primary)
                 ledger.policies = set()
         del ledger.lost[datacenter]
         self._rebuilt.add(datacenter)
+        self._outdated.discard(datacenter)
+        if snapshot.rotations < ledger.rotations and datacenter not in self._refused:
+            self._outdated.add(datacenter)
+        self._refused.discard(datacenter)
         ledger.keys[datacenter] = set(snapshot.keys)
         for machine in federation.of(datacenter):
             machine.power_on()
@@ -181,6 +196,8 @@ class Operator:
     def _applies(self, step: Any, is_first: bool) -> bool:
         if step["Action"] == "restore":
             return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
+        if step["Action"] == "restore-invited":
+            return step["Datacenter"] in self._outdated
         return step["Condition"] != GONE and not (is_first and step["Condition"] == NO_HELP)
 
     def _machines_of(self, step: Any) -> list[Machine]:
@@ -205,6 +222,9 @@ class Operator:
                 self.enrol(machine)
             case "restore":
                 self._ledger.lost[machine.datacenter] = 0
+            case "restore-invited":
+                self._ledger.lost[machine.datacenter] = 0
+                self._refused.add(machine.datacenter)
             case "set-primary-gateways":
                 primary = self._federation.of(self._federation.primary)
                 listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)

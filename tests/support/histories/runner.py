@@ -18,7 +18,8 @@ log = logging.getLogger("proconsul.simulation")
 
 HEALING_S = 65
 """How long the operator waits before each round of remedies."""
-ROUNDS = 3
+ROUNDS = 5
+"""A remedy may only uncover the next fault, as a new gateway uncovers that the others refuse its server."""
 SPREAD_S = 5
 """In a healthy federation, every server knows of an expulsion after this time."""
 

@@ -64,6 +64,7 @@ class Steps:
 
     def rotate(self) -> None:
         self._federation.server().run("tls ca rotate -detach")
+        self._ledger.rotations += 1
 
     def rotate_mesh(self) -> None:
         server, path = self._federation.server(), "/v1/connect/ca/configuration"

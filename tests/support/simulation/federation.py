@@ -197,18 +197,27 @@ class Federation:
 
     def rebuild(self, server: Machine, snapshot: Path, options: str = "") -> str:
         """Sets a server up from a snapshot, and does what a refusal says. Returns the last output."""
-        options = f"-from-snapshot {snapshot} {options}"
-        result = server.set_up(options)
+        result = server.set_up(f"-from-snapshot {snapshot} {options}")
         if not result and "proconsul federation invite" in result.output:
             server.stop("agent", "gateway")
-            if self.primary == server.datacenter:
-                other = re.search(r"promote -force (\S+)`", result.output)
-                assert other, result.output
-                self.until(lambda: self.promote(other[1], force=True), 60)
-            roles = "".join(f" -role {role}" for role in server.roles)
-            result = self.enrol_again(
-                server, f"{options} -join {self.invite(server.datacenter, roles)}"
-            )
+            named = re.findall(r"promote -force (\S+)`", result.output)
+            if not named or any(map(self.of, named)):
+                return self.rebuild_invited(server, snapshot, options, named)
+            result = server.set_up(f"-from-snapshot {snapshot} {options} -force")
+        assert result, result.output
+        return result.output
+
+    def rebuild_invited(
+        self, server: Machine, snapshot: Path, options: str, successors: Iterable[str]
+    ) -> str:
+        """Sets a server up from a snapshot and an invitation. The first successor replaces a lost primary."""
+        if self.primary == server.datacenter:
+            successor = next(filter(self.of, successors), "")
+            assert successor, f"no datacenter can invite {server}"
+            self.until(lambda: self.promote(successor, force=True), 60)
+        roles = "".join(f" -role {role}" for role in server.roles)
+        invitation = self.invite(server.datacenter, roles)
+        result = self.enrol_again(server, f"-from-snapshot {snapshot} {options} -join {invitation}")
         assert result, result.output
         return result.output
 

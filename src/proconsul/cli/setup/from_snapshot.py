@@ -178,8 +178,9 @@ class Rebuild:
         ignored = {name, *accepting, *identity.record.roles.removed}
         if others := sorted({row.route.datacenter for row in survivors} - ignored):
             raise CommandError(
-                f"{others[0]} does not accept this server. A snapshot can enrol one only in the primary,"
-                f" and only until the CA is rotated or one of its servers is revoked. {self._enrol_by(others[0])}"
+                f"This server is not accepted by {', '.join(others)}. A snapshot can enrol one only in the"
+                " primary, and only until the CA is rotated or one of its servers is revoked."
+                f" {self._enrol_by(others)}"
             )
         if accepting:
             return
@@ -189,7 +190,7 @@ class Rebuild:
             raise CommandError(
                 f"The certificate of this server {fault}, and the snapshot is from before a rotation of"
                 " the CA. Check the clock, or choose a later snapshot. Otherwise the server needs an"
-                f" invitation. {self._enrol_by(primary if primary != name else others[0])}"
+                f" invitation. {self._enrol_by(others)}"
             )
         if own := [row for row in survivors if row.route.datacenter == name]:
             raise CommandError(
@@ -202,11 +203,13 @@ class Rebuild:
                 f" other datacenters are lost for good, add -force instead, and then promote {name}"
             )
 
-    def _enrol_by(self, other: str) -> str:
+    def _enrol_by(self, others: Sequence[str]) -> str:
+        """The snapshot cannot know which of the others were removed since."""
+        choice = " or ".join(f"`proconsul federation promote -force {name}`" for name in others)
         return (
-            f"If `proconsul federation status` in {other} names {self._plan.datacenter} as the primary,"
-            f" first run `proconsul federation promote -force {other}` there. {self._invite()}. If"
-            f" {other} no longer belongs to the federation, add -force instead"
+            f"If `proconsul federation status` in another datacenter names {self._plan.datacenter} as the"
+            f" primary, first run {choice} there. {self._invite()}. If you have removed"
+            f" {' and '.join(others)} from the federation, add -force instead"
         )
 
     def _invite(self) -> str:

@@ -22,6 +22,7 @@ _PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE
 NO_HELP, GONE = "that does not help", "it is gone for good"
 """The conditions of a second attempt, and of giving up a machine or a datacenter."""
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
+OLD_SNAPSHOT = "that datacenter was set up from a snapshot from before the last rotation of the CA"
 
 
 class Action(StrEnum):
@@ -44,6 +45,7 @@ class Action(StrEnum):
     FREE_DISK = "free-disk"
     ALLOW_TCP = "allow-tcp"
     RESTORE = "restore"
+    RESTORE_INVITED = "restore-invited"
     WAIT = "wait"
     INVESTIGATE = "investigate"
 
@@ -84,6 +86,8 @@ _TEXTS: dict[str, str] = {
     Action.FREE_DISK: "on {where}, free space in the file system of the data directory, or enlarge it",
     Action.ALLOW_TCP: "allow TCP from {argv[0]} to {argv[1]}",
     Action.RESTORE: "restore {datacenter} from a snapshot (docs/how-to/runbooks/lost-datacenter.md)",
+    Action.RESTORE_INVITED: "promote another datacenter with -force if {datacenter} is the primary, and "
+    "restore {datacenter} again with an invitation (docs/how-to/runbooks/lost-datacenter.md)",
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.remedies import (
+    OLD_SNAPSHOT,
     UNHEARD,
     WAN_ADDRESS,
     Action,
@@ -127,7 +128,10 @@ class Diagnosis:
         if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
             return replace(failure, remedy=renew(self.here, self.node) + self._rebuild(failure))
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
-            return replace(failure, remedy=look_there(name) + self._rebuild(failure))
+            remedy = look_there(name) + self._rebuild(failure)
+            if failure.cause is Cause.UNKNOWN_AUTHORITY:  # they may not even know of us
+                remedy += provided(OLD_SNAPSHOT, (Step(Action.RESTORE_INVITED, name),))
+            return replace(failure, remedy=remedy)
         if self.theirs.is_managed and failure.cause is Cause.RPC:
             # A server closes the connection of an unlisted key after the handshake.
             return replace(failure, remedy=failure.remedy + self._rebuild(failure))

@@ -123,7 +123,8 @@ class FederationStatus(Status, frozen=True):
     def all_remedies(self) -> Iterator[Remedy]:
         """Yields the remedies of the rows, those of our own datacenter first."""
         for row in sorted(self.datacenters, key=lambda row: not row.local):
-            parts = *row.findings, row, *row.problems, *row.servers, *row.warnings
+            gateways = () if row.reachable else row.gateways  # they may fail for different reasons
+            parts = *row.findings, row, *row.problems, *row.servers, *gateways, *row.warnings
             yield from (part.steps for part in parts if part.steps)
         if self.replication:
             yield from (problem.steps for problem in self.replication.problems or ())
