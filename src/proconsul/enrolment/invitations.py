@@ -103,6 +103,11 @@ async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
 def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
     """Returns what an operator has to know before the invited servers join."""
     name = site.datacenter
+    if name in context.membership.roles.removed and context.membership.current.is_strict:
+        return (
+            f"{name} was removed. Its old agents stay shut out, but sidecars now accept the certificates of"
+            " its old services again, until those expire. Erase the old machines, unless you have done so.",
+        )
     if name in context.membership.roles.removed:
         return (
             f"{name} was removed, and its old machines can now connect again. Unless they are erased or"

@@ -14,7 +14,7 @@ from itertools import count
 from typing import Any
 
 from proconsul.domain.federation.remedies import GONE, NO_HELP, UNHEARD
-from tests.support.histories.ledger import Expulsion, Ledger
+from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
@@ -27,10 +27,10 @@ class Operator:
         self._ledger, self._federation = ledger, ledger.federation
         self._serials = count(1)
         self._rebuilt: set[str] = set()
-        self._outdated: set[str] = set()
+        self._outdated: dict[str, Snapshot] = {}
         """The datacenters that were last set up from a snapshot from before a rotation."""
-        self._refused: set[str] = set()
-        """Those of them that the status asks to set up again with an invitation."""
+        self._to_invite: set[str] = set()
+        """Those of them that the others refuse, and that have no later snapshot."""
         self.has_moved = False
         """True once a gateway has a new address, which snapshots may lack."""
         self.remedies: list[str] = []
@@ -120,15 +120,11 @@ class Operator:
                 thief.victim.lose_state()  # "Make sure that none returns with its old data."
         first = max(servers, key=lambda server: (bool(server.units), server.is_gateway))
         gateways = [m for m in ledger.machines if m.is_gateway and m.datacenter != datacenter]
-        via = " ".join(
-            f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways
-        )
-        via, others = (
-            via if self.has_moved else "",
-            [n for n in ledger.datacenters if n != datacenter],
-        )
+        routes = (f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways)
+        via = " ".join(routes) if self.has_moved else ""
         try:
-            if datacenter in self._refused:
+            if datacenter in self._to_invite:
+                others = [name for name in ledger.datacenters if name != datacenter]
                 federation.rebuild_invited(first, snapshot.path, via, others)
             else:
                 federation.rebuild(first, snapshot.path, via)
@@ -138,10 +134,11 @@ class Operator:
                 ledger.policies = set()
         del ledger.lost[datacenter]
         self._rebuilt.add(datacenter)
-        self._outdated.discard(datacenter)
-        if snapshot.rotations < ledger.rotations and datacenter not in self._refused:
-            self._outdated.add(datacenter)
-        self._refused.discard(datacenter)
+        if datacenter in self._to_invite:
+            self._to_invite.remove(datacenter)
+            del self._outdated[datacenter]
+        elif snapshot.rotations < ledger.rotations or datacenter in self._outdated:
+            self._outdated[datacenter] = snapshot
         ledger.keys[datacenter] = set(snapshot.keys)
         for machine in federation.of(datacenter):
             machine.power_on()
@@ -196,7 +193,7 @@ class Operator:
     def _applies(self, step: Any, is_first: bool) -> bool:
         if step["Action"] == "restore":
             return step["Condition"] == UNHEARD and step["Datacenter"] in self._rebuilt
-        if step["Action"] == "restore-invited":
+        if step["Action"] == "restore-anew":
             return step["Datacenter"] in self._outdated
         return step["Condition"] != GONE and not (is_first and step["Condition"] == NO_HELP)
 
@@ -222,9 +219,8 @@ class Operator:
                 self.enrol(machine)
             case "restore":
                 self._ledger.lost[machine.datacenter] = 0
-            case "restore-invited":
-                self._ledger.lost[machine.datacenter] = 0
-                self._refused.add(machine.datacenter)
+            case "restore-anew":
+                self._start_anew(machine.datacenter)
             case "set-primary-gateways":
                 primary = self._federation.of(self._federation.primary)
                 listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)
@@ -235,3 +231,13 @@ class Operator:
             case _:  # Clocks, disks and firewalls are in order already, and the rest needs a human.
                 return
         self.remedies.append(f"{action} {machine}")
+
+    def _start_anew(self, datacenter: str) -> None:
+        """The next `rebuild` uses the newest snapshot, and an invitation unless that one is later."""
+        ledger = self._ledger
+        if ledger.snapshots[datacenter][-1].rotations <= self._outdated[datacenter].rotations:
+            self._to_invite.add(datacenter)
+        ledger.lost[datacenter] = 0
+        for server in self._federation.servers(datacenter):
+            server.lose_disk()
+            ledger.forget_copy(server)

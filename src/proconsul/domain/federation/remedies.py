@@ -45,7 +45,7 @@ class Action(StrEnum):
     FREE_DISK = "free-disk"
     ALLOW_TCP = "allow-tcp"
     RESTORE = "restore"
-    RESTORE_INVITED = "restore-invited"
+    RESTORE_ANEW = "restore-anew"
     WAIT = "wait"
     INVESTIGATE = "investigate"
 
@@ -86,8 +86,8 @@ _TEXTS: dict[str, str] = {
     Action.FREE_DISK: "on {where}, free space in the file system of the data directory, or enlarge it",
     Action.ALLOW_TCP: "allow TCP from {argv[0]} to {argv[1]}",
     Action.RESTORE: "restore {datacenter} from a snapshot (docs/how-to/runbooks/lost-datacenter.md)",
-    Action.RESTORE_INVITED: "promote another datacenter with -force if {datacenter} is the primary, and "
-    "restore {datacenter} again with an invitation (docs/how-to/runbooks/lost-datacenter.md)",
+    Action.RESTORE_ANEW: "erase the data directories of the servers of {datacenter}, and restore it from a "
+    "later snapshot, or else with an invitation (docs/how-to/runbooks/lost-datacenter.md)",
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }

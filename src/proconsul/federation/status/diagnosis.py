@@ -130,7 +130,7 @@ class Diagnosis:
         if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
             remedy = look_there(name) + self._rebuild(failure)
             if failure.cause is Cause.UNKNOWN_AUTHORITY:  # they may not even know of us
-                remedy += provided(OLD_SNAPSHOT, (Step(Action.RESTORE_INVITED, name),))
+                remedy += provided(OLD_SNAPSHOT, (Step(Action.RESTORE_ANEW, name),))
             return replace(failure, remedy=remedy)
         if self.theirs.is_managed and failure.cause is Cause.RPC:
             # A server closes the connection of an unlisted key after the handshake.
