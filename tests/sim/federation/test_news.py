@@ -73,6 +73,23 @@ def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation.until(lambda: s1.status() and s2.status())
 
 
+def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: Federation) -> None:
+    s1, s2 = small(federation, 2)
+    federation.promote("dc2")
+    federation.until(s1.status)
+    s1.move_gateway()
+    s2.move_gateway()
+    federation.sleep(30)
+    federation.promote("dc1", force=True)
+    assert "on every server of dc2, set `primary_gateways`" in s1.status().output
+
+    (s2.config / "local.hcl").write_text(f'primary_gateways = ["{s1.public_address}:8443"]')
+    s2.restart()
+    federation.sleep(20)
+    assert primary_of(s2) == "dc1"
+    federation.until(lambda: s1.status() and s2.status())
+
+
 def test_a_promotion_crosses_a_partition_against_its_direction(federation: Federation) -> None:
     s1, s2 = small(federation, 2)
     federation.cut([s1], [s2])

@@ -221,7 +221,7 @@ class Operator:
                 self._ledger.lost[machine.datacenter] = 0
             case "restore-anew":
                 self._start_anew(machine.datacenter)
-            case "set-primary-gateways":
+            case "set-primary-gateways" if machine.datacenter != self._federation.primary:
                 primary = self._federation.of(self._federation.primary)
                 listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)
                 (machine.config / "local.hcl").write_text(

@@ -119,6 +119,8 @@ class Diagnosis:
     """The probes that went from this server straight to their gateways."""
     is_primary: bool
     """True if `theirs` are the primary's gateways."""
+    is_promoted: bool = False
+    """True if `here` is the primary by a promotion, which the other datacenter may not know."""
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
@@ -228,7 +230,14 @@ class Diagnosis:
             )
             remedy = provided("you cannot tell which", look_there(theirs.datacenter))
             remedy += theirs.remedies(suspects, self.here)
-        remedy += (self._new_address(addresses),) if self.is_primary else ()
+        if self.is_primary:
+            remedy += (self._new_address(addresses),)
+        elif (
+            self.is_promoted
+        ):  # if it takes itself for the primary, its own status has no such step
+            condition = "the gateways of both datacenters have new addresses"
+            step = replace(self._new_address(""), datacenter=theirs.datacenter, condition=condition)
+            remedy += (step,)
         cause = Cause.REMOTE_GATEWAY_UNREACHABLE
         return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
 

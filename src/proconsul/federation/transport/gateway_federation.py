@@ -58,6 +58,7 @@ class Federation:
         self.locator = GatewayLocator(
             identity.datacenter, identity.primary_datacenter, random.Random()
         )
+        self.locator.configured_primary = context.membership.configured_primary
         self.routed = RoutedDatacenters(self.locator, self._has_host)
         self.traffic = GatewayTraffic()
         self.dialer = FederationDialer(

@@ -75,6 +75,8 @@ class GatewayLocator:
 
     def __init__(self, datacenter: str, primary: str, rng: Rng) -> None:
         self.datacenter, self.primary = datacenter, primary
+        self.configured_primary = primary
+        """The datacenter for which `primary_gateways` was written. A promotion does not change it."""
         self._rng = rng
         self._fallback: tuple[Address, ...] = ()
         self._replicated: tuple[Address, ...] = ()
@@ -193,6 +195,11 @@ class GatewayLocator:
             if address not in self._replicated
         ]
         return direct + local if self._bypasses_local else local + direct
+
+    def of_former_primary(self, datacenter: str) -> list[Gateway]:
+        """Returns the configured gateways if they are those of a datacenter that seems to be deposed."""
+        is_deposed = datacenter == self.configured_primary != self.primary
+        return [Gateway(at, GatewaySource.CONFIGURED) for at in self._fallback if is_deposed]
 
     def unused(self) -> list[Gateway]:
         """Returns our own datacenter's gateways if none of them can be used, otherwise nothing.
