@@ -19,6 +19,7 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Revocation, Revoked
+from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
@@ -146,6 +147,15 @@ def _check_usable(
     if SERVER not in roles and (not exists or name in context.membership.roles.removed):
         raise DomainError(
             f"there is no datacenter {name}: correct the name, or invite its servers first"
+        )
+    recovery = context.store.metadata.get(RECOVERY).value
+    is_founding = SERVER in roles and not (site.has_started or request.servers)
+    if is_founding and recovery and recovery.is_recent(context.unix_ns()):
+        # Two Raft clusters that meet in one datacenter corrupt each other's logs.
+        raise DomainError(
+            f"{primary} was set up from a snapshot, and has not heard from {name} since. If {name} has"
+            " servers, first let them reach this datacenter, or the new one would begin a second cluster."
+            f" If {name} is new or has lost all its servers, add -servers 1"
         )
 
 

@@ -247,6 +247,27 @@ def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     assert_whole(federation, "dc1")
 
 
+def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_lacks(
+    federation: Federation,
+) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    snapshot = save(federation, "dc1")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    s1.lose_disk()
+    federation.cut([t1], [s1])
+    federation.recover("dc1", snapshot)
+    federation.sleep(120)
+    s1.restart()
+    federation.sleep(15)
+    assert "second cluster" in s1.try_run("federation invite -role server dc2").output
+    federation.add_datacenter("dc3", u1="server,gateway")
+
+    federation.heal()
+    federation.until(lambda: s1.run("federation invite -role server dc2"))
+    federation.add("dc2", "t2", "server")
+    assert_whole(federation, "dc1")
+
+
 @pytest.mark.parametrize("gateway_runs", [pytest.param(True, marks=soak), False])
 def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
     federation: Federation, gateway_runs: bool

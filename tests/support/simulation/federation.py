@@ -172,8 +172,12 @@ class Federation:
 
     def invite(self, datacenter: str, options: str = "") -> str:
         """Returns the line of a new invitation."""
-        output = self.server().run(f"federation invite {options} {datacenter}")
-        return re.findall(r"^proconsul\d_\S+$", output, re.MULTILINE)[0]
+        result = self.server().try_run(f"federation invite {options} {datacenter}")
+        has_state = any((server.data / "raft").exists() for server in self.servers(datacenter))
+        if "add -servers 1" in result.output and not has_state:
+            result = self.server().try_run(f"federation invite -servers 1 {options} {datacenter}")
+        assert result, result.output
+        return re.findall(r"^proconsul\d_\S+$", result.output, re.MULTILINE)[0]
 
     def join(self, machine: Machine, invitation: str = "", options: str = "") -> None:
         """Enrols a machine, by default with a new invitation, and waits until it is ready."""

@@ -31,8 +31,6 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.federation")
 
 WAIT_S, RETRY_S = 45.0, 1.0
-SEARCH_NS = 72 * 3600 * 10**9
-"""As long as gossip looks for a failed member."""
 SEARCH_PAUSE_S_MAX, JOINS_MAX = 15.0, 64
 _ENROLMENT = (
     methods.INVITATION_CREATE,
@@ -128,7 +126,7 @@ class RecoveryGate:
         """Joins the agents of the snapshot, which may know only the addresses of the lost servers."""
         context, lan, backoff = self._context, self._lan, Backoff(RETRY_S, SEARCH_PAUSE_S_MAX)
         while (recovery := context.store.metadata.get(RECOVERY).value) and recovery.missing:
-            is_recent = context.unix_ns() < recovery.started_ns + SEARCH_NS
+            is_recent = recovery.is_recent(context.unix_ns())
             missing = {
                 node: host for node, host in recovery.missing.items() if not lan.member(node)
             }
@@ -143,7 +141,8 @@ class RecoveryGate:
     async def _update(self, **changes: object) -> None:
         def change(old: Recovery | None) -> Recovery | None:
             new = old and replace(old, **changes)
-            return new if new and (new.awaited or new.missing) else None
+            now_ns = self._context.unix_ns()
+            return new if new and (new.awaited or new.missing or new.is_recent(now_ns)) else None
 
         await self._context.update_record(RECOVERY, change)
 

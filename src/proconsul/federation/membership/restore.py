@@ -47,7 +47,7 @@ def _recovering(
     """An empty primary has heard from nobody, so it then waits for the other copies (ADR 40)."""
     yield from merging_commands(record, None, Fingerprint(), restored)
     others = {state.datacenter for state in restored.federation.all().value} - {datacenter}
-    recovery = Recovery(tuple(sorted(others)), {}, now_ns) if others else None
+    recovery = Recovery(tuple(sorted(others)), {}, now_ns)
     yield from metadata_commands({RECOVERY.key(): RECOVERY.encode(recovery)}, restored)
 
 

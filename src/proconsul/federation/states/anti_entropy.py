@@ -15,7 +15,8 @@ from itertools import accumulate
 
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.errors import DomainError
+from proconsul.domain.error_decoder import is_error
+from proconsul.domain.errors import AccessDeniedError, DomainError
 from proconsul.domain.federation.membership import Datacenter, Membership
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
@@ -114,6 +115,8 @@ class FederationStateAntiEntropy:
             published = self._published()
             gateways = self._shared_gateways()
             settled = published is not None and are_same(gateways, published.mesh_gateways or ())
+            # The membership record may have carried a refused state. Only a new attempt clears the error.
+            settled = settled and not is_error(self.last_error, AccessDeniedError)
             if settled:
                 sent = None  # If a restore in the primary takes it back, it is sent without delay.
             is_recent = sent is not None and clock() - sent_at < RESEND_S
@@ -194,6 +197,7 @@ class FederationStateAntiEntropy:
         context, state = self._context, await self._record(gateways)
         if context.config.identity.is_primary:
             await commit_state(context, FEDERATION_UPSERT, state)
+            self.last_error = ""
         else:
             await self.send_to_primary(state)
 
