@@ -263,9 +263,26 @@ def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_la
     federation.add_datacenter("dc3", u1="server,gateway")
 
     federation.heal()
-    federation.until(lambda: s1.run("federation invite -role server dc2"))
+    federation.until(lambda: s1.http("GET", "/v1/catalog/nodes?dc=dc2"))
     federation.add("dc2", "t2", "server")
     assert_whole(federation, "dc1")
+
+
+def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A recovered primary has a datacenter's membership record before it has met its servers in gossip."""
+    (s1,) = federation.add_datacenter("dc1", s1="server")
+    monkeypatch.setattr("proconsul.enrolment.provisioning._join_addresses", lambda *_: ())
+    c1, invitation = (
+        federation.machine("dc1", "c1", "client"),
+        federation.invite("dc1", "-role client"),
+    )
+    assert "into retry_join" in c1.set_up(f"-join {invitation}").output
+
+    (c1.config / "local.hcl").write_text(f'retry_join = ["{s1.address}"]')
+    c1.restart()
+    federation.until(c1.is_ready)
 
 
 @pytest.mark.parametrize("gateway_runs", [pytest.param(True, marks=soak), False])

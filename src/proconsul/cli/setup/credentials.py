@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from proconsul.cli.command import out
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.texts import Datacenter
 from proconsul.cluster import tls_files
@@ -79,6 +80,11 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
         if is_new:
             pending.unlink()
         raise
+    if not (enrolment.retry_join or enrolment.bootstrap_expect or plan.snapshot):
+        out(
+            f"==> Warning: the primary knows no address in {enrolment.datacenter}, so this agent will find"
+            f" nobody. Put a server's address into retry_join in {plan.config / 'local.hcl'}, and restart it"
+        )
     is_first = enrolment.bootstrap_expect == 1
     datacenter = Datacenter(
         enrolment.datacenter,
