@@ -54,6 +54,6 @@ async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Clus
 
     await cluster.first.call(methods.FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2"))
     await until(lambda: not cluster.first.router.has_datacenter("dc2"))
-    assert "proconsul tls ca rotate" in await warning(cluster)
+    assert "Erase the old machines" in await warning(cluster)
     founder = await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
     assert founder.bootstrap_expect == 1
