@@ -75,6 +75,8 @@ class SerfNode:
         self.joins_ignoring_old: set[int] = set()
         self.queries = Queries(self)
         self.snapshot = previous
+        self.namesake: tuple[str, int] | None = None
+        """The address of another node that has claimed this node's name."""
         self._outputs: list[SerfOutput | LeaveDone] = []
         self._lines: list[str] = []
         self._durable = False
@@ -120,11 +122,15 @@ class SerfNode:
         snapshot = self.snapshot
         line: str | None = None
         match output:
-            case MemberEvent(MemberEventKind.JOIN, members):
+            case MemberEvent(MemberEventKind.JOIN | MemberEventKind.UPDATE, members):
                 self._lines += [
                     snapshot.joined(member.name, member.address)
                     for member in members
                     if snapshot.can_record(member.name)
+                    and (
+                        output.kind is MemberEventKind.JOIN
+                        or snapshot.has_moved(member.name, member.address)
+                    )
                 ]
             case MemberEvent(
                 MemberEventKind.LEAVE | MemberEventKind.FAILED | MemberEventKind.REAP, members
@@ -243,6 +249,7 @@ class SerfNode:
             claims = host_port(existing), host_port(other)
             self.log.warning("name conflict: %r is claimed by %s and %s", name, *claims)
             return
+        self.namesake = other
         self.log.error(
             "node name conflicts with another node at %s. Names must be unique! "
             "(Resolution enabled: False)",

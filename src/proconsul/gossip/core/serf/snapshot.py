@@ -58,6 +58,10 @@ class SerfSnapshot(Struct):
         has_capacity = len(self.alive) < NODES_MAX or name in self.alive
         return has_capacity and name.isprintable() and len(name.encode()) <= _BYTES_PER_NODE
 
+    def has_moved(self, name: str, address: tuple[str, int]) -> bool:
+        """Returns True if the member is recorded with another address."""
+        return self.alive.get(name) not in (None, host_port(address))
+
     def lines(self) -> list[str]:
         """Returns the lines of the shortest file with this state."""
         head = [f"alive: {name} {address}" for name, address in self.alive.items()]
