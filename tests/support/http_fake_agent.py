@@ -82,6 +82,9 @@ class FakeAgent:
             raise response
         return response
 
+    async def require_agent_write(self, _token: str) -> None:
+        pass
+
     def _meta(self) -> dict[str, Any]:
         return {"index": self.index, "known_leader": True}
 

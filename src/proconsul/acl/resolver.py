@@ -20,7 +20,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, DownPolicy
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.domain.enrolment.token_owners import GatewayAuthorizer, gateway_of
+from proconsul.domain.enrolment.token_owners import InstanceAuthorizer, confined_to
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.workers import compute
 from proconsul.settings.acl import AclSettings
@@ -240,10 +240,10 @@ class TokenResolver:
         return found
 
     def _confine(self, granted: Authorizer, token: ACLToken, datacenter: str) -> Authorizer:
-        if (owner := gateway_of(token)) is None:
+        if (owner := confined_to(token)) is None:
             return granted
         key = (granted, owner, datacenter)
-        return self._in_use.setdefault(key, GatewayAuthorizer(*key))
+        return self._in_use.setdefault(key, InstanceAuthorizer(*key))
 
     def _compile(self, policies: list[ACLPolicy]) -> Authorizer:
         return Authorizer(self.merged_rules(policies), default_allow=self._default_allow)

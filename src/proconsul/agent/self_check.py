@@ -131,6 +131,6 @@ class SelfChecker:
 
     async def _allows(self, secret: str, permits: Callable[[Authorizer], bool]) -> bool:
         try:
-            return permits(await self._core.acl.resolve(secret))
+            return permits((await self._core.acl.resolve(secret)).on_node(self._identity.node_name))
         except DomainError:
             return False

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
     from proconsul.enrolment.agent_ca.client import CertificateRenewer
     from proconsul.enrolment.auto_encrypt import AutoEncrypt
+    from proconsul.enrolment.token_recovery.keeper import TokenKeeper
 
 log = logging.getLogger("proconsul.agent")
 
@@ -107,6 +108,7 @@ class _Process:
         self._secure: SecurePorts | None = None
         self._dns: DnsInterface | None = None
         self._audit: RpcAudit | None = None
+        self._keeper: TokenKeeper | None = None
 
     async def run(self) -> int:
         config = self._config
@@ -130,6 +132,9 @@ class _Process:
                 return self._exit_status
             self._start_loops(agent)
             self._write_pid()
+            systemd.notify(
+                systemd.READY
+            )  # even alone, since the boot must not wait for other machines
             log.info("agent: Consul agent running! node=%s", config.node_name)
             memory.freeze_after_start()
             await self._until_end(agent)
@@ -204,12 +209,23 @@ class _Process:
         return create_renewer(config, agent, reload)
 
     def _keep_credentials(self, agent: Agent, renewer: CertificateRenewer) -> None:
-        from proconsul.app.agent_ca import create_rejoiner
+        from proconsul.app.agent_ca import create_rejoiner, watch_replacement
 
         rejoiner = create_rejoiner(self._config, agent, renewer)
-        _ = self._scope.supervise("certificate-renewal", renewer.run)
+        _ = self._scope.supervise("certificate-renewal", partial(renewer.run, self._replaced))
         if self._config.server:
             _ = self._scope.supervise("rejoin", rejoiner.rejoin_servers)
+            _ = self._scope.spawn(
+                "replacement", watch_replacement(self._config, agent, self._replaced)
+            )
+
+    def _replaced(self) -> None:
+        """The agent would otherwise compete with its successor for the name in gossip."""
+        self._fail(
+            f"shutting down: another machine was enrolled as {self._config.node_name}. Erase this one, or"
+            " enrol the machine again with `proconsul setup -join`",
+            os.EX_CONFIG,
+        )
 
     async def _serve_dns(self, agent: Agent) -> None:
         if self._config.addresses.dns:
@@ -245,10 +261,6 @@ class _Process:
             joining.start(core)
             await wait_for_cluster(agent, lambda: not joining.has_tried or core.lan.is_rejoining())
 
-    async def _notify_systemd(self) -> None:
-        await self._joining.joined.wait()
-        systemd.notify(systemd.READY)
-
     def _start_loops(self, agent: Agent) -> None:
         config, scope = self._config, self._scope
         _ = scope.supervise("runtime-metrics", RuntimeMetrics(self._metrics).run)
@@ -264,8 +276,8 @@ class _Process:
         if config.agent_ca.enabled and config.acl.enabled:
             from proconsul.app.agent_ca import create_token_keeper
 
-            _ = scope.supervise("token-keeper", create_token_keeper(config, agent).run)
-        _ = scope.spawn("systemd", self._notify_systemd())
+            self._keeper = create_token_keeper(config, agent)
+            _ = scope.supervise("token-keeper", self._keeper.run)
         if config.addresses.grpc or config.addresses.grpc_tls:
             serve = partial(serve_xds, agent, config, self._secure, self._ended, self._audit)
             _ = scope.supervise("xds", serve)
@@ -298,10 +310,10 @@ class _Process:
         if not self._ended.is_set():
             self._fail("Timeout on graceful leave.")
 
-    def _fail(self, reason: str) -> None:
+    def _fail(self, reason: str, status: int = 1) -> None:
         """End the agent because of an error."""
         log.error("%s", reason)
-        self._exit_status = 1
+        self._exit_status = status
         self._ended.set()
 
     async def _until_end(self, agent: Agent, *others: asyncio.Task[None]) -> None:
@@ -358,6 +370,8 @@ class _Process:
         agent = self._agent
         agent.reconfigure(new)
         await agent.redefine(services, checks)
+        if self._keeper is not None:
+            self._keeper.tokens_changed()
         if self._http is not None:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, cast
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import AGENT, DNS, GATEWAY, GATEWAY_SERVICE, REPLICATION
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
 from proconsul.enrolment.rejoining import Rejoiner
 from proconsul.enrolment.token_recovery.keeper import TokenKeeper, TokenUser
+from proconsul.pki.agent_proofs import claims_of
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Empty
@@ -75,6 +77,18 @@ def create_rejoiner(config: AgentConfig, agent: Agent, renewer: CertificateRenew
     )
 
 
+async def watch_replacement(
+    config: AgentConfig, agent: Agent, on_replaced: Callable[[], None]
+) -> None:
+    """Calls back once a server's own copy of the membership record says that it was replaced."""
+    membership, tls = cast("ServerCore", agent.core).server.context.membership, agent.core.tls
+    assert tls is not None
+    own = config.datacenter, config.node_name, claims_of(tls.certificate_pem).key_id
+    while not (record := membership.current).replacement(*own):
+        await membership.next_change(record)
+    on_replaced()
+
+
 def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
     """Returns the loop with which the machine regains its tokens."""
 
@@ -82,11 +96,18 @@ def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
         own = {kind: agent.tokens.of(AgentTokenKind(kind)) for kind in (AGENT, DNS, REPLICATION)}
         return {**own, GATEWAY: agent.local.service_token(GATEWAY_SERVICE)}
 
+    def services() -> dict[str, str]:
+        return {
+            row.service: agent.local.service_token(row.id)
+            for row in agent.configured.services()
+            if not row.kind and MANAGED_BY.items() <= (row.meta or {}).items()
+        }
+
     def resume() -> None:
         agent.anti_entropy.trigger_full()
         if config.server:
             cast("ServerCore", agent.core).server.context.primary_appeared.fire()
 
     assert agent.core.tls is not None
-    user = TokenUser(in_use, agent.set_token, resume)
+    user = TokenUser(in_use, agent.set_token, resume, services)
     return TokenKeeper(agent.core.tls, agent.core.call, Path(config.data_dir), user)

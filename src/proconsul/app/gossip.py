@@ -32,7 +32,7 @@ def _keyring(config: AgentConfig, file: str, pool: str) -> tuple[Keyring | None,
     if config.encrypt.disable_keyring_file or not config.data_dir:
         return (Keyring(key) if key is not None else None), None
     path = Path(config.data_dir) / file
-    keyring = keyring_file.load(path, key, pool)
+    keyring = keyring_file.load(path, key, pool, is_managed=config.agent_ca.enabled)
     return keyring, path if keyring is not None else None
 
 

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
-from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
@@ -22,8 +20,6 @@ class Joining:
         self._resolver: Resolver | None = None
         self.has_tried = not config.join_lan.retry_join
         """False until the first attempt to join the LAN pool has ended, if there is anybody to join."""
-        self.joined = asyncio.Event()
-        """Is set when the LAN pool has been joined, or there is nobody to join."""
 
     def start(self, core: AgentCore) -> None:
         """Join the LAN pool, and reach the other datacenters directly or through gateways."""
@@ -52,12 +48,8 @@ class Joining:
     async def _join_lan(self, pool: GossipPool) -> None:
         def tried() -> None:
             self.has_tried = True
-            # It may have rejoined the members that it remembers, while the configured ones are gone.
-            if sum(member.status is MemberStatus.ALIVE for member in pool.members()) > 1:
-                self.joined.set()
 
-        if await self._join("LAN", pool, self._config.join_lan, tried):
-            self.joined.set()
+        await self._join("LAN", pool, self._config.join_lan, tried)
         self.has_tried = True
 
     async def _join(
@@ -66,10 +58,10 @@ class Joining:
         pool: GossipPool,
         join: JoinSection,
         on_retry: Callable[[], None] = lambda: None,
-    ) -> bool:
-        """Returns False if it was given up, which ends the agent."""
+    ) -> None:
+        """Stops the agent when all join attempts have failed."""
         if not join.retry_join:
-            return True
+            return
         try:
             await retry_join(
                 name,
@@ -82,5 +74,3 @@ class Joining:
             )
         except RetryJoinError as error:
             self._fail(str(error))
-            return False
-        return True

@@ -18,6 +18,7 @@ from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
 from proconsul.domain.enrolment import agent_ca, invitations, token_claims
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest
+from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
 from proconsul.domain.federation import machines
@@ -98,13 +99,14 @@ FIELDS: dict[type, str] = {
     connect.SignedResponse: "*issued_cert",
     AutoConfigRequest: "node",
     InitialRequest: "node",
-    invitations.InviteRequest: "target roles uses",
+    invitations.InviteRequest: "target roles uses services",
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
-    invitations.RedeemRequest: "applicant.node applicant.roles applicant.address",
+    invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
     invitations.RevokeRequest: "",
     Enrolment: "target=datacenter",
     token_claims.TokenClaim: "",
-    token_claims.ClaimResult: "machine refused",
+    token_claims.ClaimResult: "machine refused ungranted",
+    GrantRequest: "target node services withdraw",
     token_claims.LostTokens: "",
     agent_ca.SignedRequest: "",
     machines.RevokeRequest: "target node force keep_invitation dry_run",

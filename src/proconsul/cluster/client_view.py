@@ -7,6 +7,7 @@ import hashlib
 from msgspec import json
 from msgspec.structs import replace
 
+from proconsul.domain.enrolment.machines import REPLICATION
 from proconsul.domain.federation.membership import UNLISTED_KEYS, Membership, Revoked
 
 SERVERS_TAG = "keys"
@@ -14,9 +15,15 @@ SERVERS_TAG = "keys"
 
 
 def client_view(record: Membership, datacenter: str) -> Membership:
-    """Returns a datacenter's servers, the signers that may list more, and the revocations of both."""
+    """Returns a datacenter's servers, the signers that may list more, and the revocations of both.
+
+    It includes former servers, so that their new rows replace those that a client has.
+    """
+    served = {row.place for row in record.tokens.values() if row.kind == REPLICATION}
     servers = [
-        row for row in record.machines.values() if row.datacenter == datacenter and row.is_server
+        row
+        for row in record.machines.values()
+        if row.datacenter == datacenter and (row.is_server or row.place in served)
     ]
     subjects = {UNLISTED_KEYS.subject}.union(*((row.key_id, row.enrolment_id) for row in servers))
     revocations = (
@@ -31,7 +38,7 @@ def client_view(record: Membership, datacenter: str) -> Membership:
 def digest_of(view: Membership) -> str:
     """Returns a short hash of all that decides which servers a client accepts."""
     facts = (
-        sorted(view.machines),
+        sorted(key for key, row in view.machines.items() if row.is_server),
         sorted(view.revocations),
         view.valid_signers(),
         view.roles.removals,

@@ -75,10 +75,17 @@ class PeerAdmission:
             return "is revoked"
         return "" if row.is_server == is_server else "is not listed in this role"
 
-    def ended_nodes(self) -> set[tuple[str, str]]:
-        """Returns (datacenter, node) for each name whose machines are all revoked or removed."""
+    def ended_nodes(self, *, as_servers: bool = False) -> set[tuple[str, str]]:
+        """Returns (datacenter, node) for each name whose machines are all revoked or removed.
+
+        With `as_servers`, it also returns the names of machines that are not servers.
+        """
         if not self.record.is_strict:
             return set()  # an older build may have enrolled a successor without listing it
         rows, own = self.record.machines.values(), self.identity.datacenter
-        held = {(row.datacenter, row.node) for row in rows if self.record.belongs(row, own)}
+        held = {
+            (row.datacenter, row.node)
+            for row in rows
+            if self.record.belongs(row, own) and (row.is_server or not as_servers)
+        }
         return {(row.datacenter, row.node) for row in rows} - held

@@ -71,6 +71,8 @@ class Capability(Flag):
     """Stores `DisableAutoHostRewrite` of terminating gateways."""
     MEMBERSHIP = 1 << 21
     """Exchanges and enforces the membership record (ADR 38)."""
+    GRANTS = 1 << 22
+    """Enforces the service names that are granted to machines, and stores `MeshOnly` (ADR 41)."""
 
     @property
     def names(self) -> list[str]:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
 from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
+from proconsul.util.defaults import BACKUP_DIRECTORY
 
 DIRECTORY = "snapshots"
 _BUCKET = re.compile(r"[\w.-]{1,255}", re.ASCII)
@@ -36,7 +37,8 @@ def build(merged: Merged, warnings: list[str]) -> SnapshotSchedule:
 def read(merged: Merged) -> SnapshotSchedule:
     """Returns the settings of the block, with their defaults. Raises SettingError."""
     schedule, s3 = merged.read(SnapshotSchedule), _s3(merged)
-    if s3 and schedule.path not in {"", "."}:  # Consul's sample file has its default there
+    # Consul's sample file and `setup` write their defaults.
+    if s3 and schedule.path not in {"", ".", BACKUP_DIRECTORY}:
         raise _wrong(merged, "local_storage.path", "conflicts with aws_storage", "Remove one")
     path = "" if s3 else _directory(merged, schedule.path or DIRECTORY)
     return replace(schedule, enabled=True, path=path, s3=s3)

@@ -67,7 +67,7 @@ _CALLING = "rpc error making call: "
 
 CAUSES: tuple[type[errors.KnownError], ...] = (
     errors.DeposedError, errors.NoLeaderError, errors.NoServersError, errors.UnknownServerError,
-    errors.NoPathToDatacenterError, errors.DatacenterNotAvailableError,
+    errors.NoPathToDatacenterError, errors.DatacenterNotAvailableError, errors.ReplacedError,
     errors.NotReadyForConsistentReadsError, errors.IllFormedMethodError, errors.UnknownMethodError,
     errors.RateExceededError, errors.RetryElsewhereError, errors.RetryLaterError,
     errors.RateLimitedError, errors.OverloadedError, errors.OverBudgetError,

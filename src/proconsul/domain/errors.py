@@ -180,6 +180,12 @@ class EnrolmentRefusedError(RefusalError):
     MESSAGE = "enrolment refused"
 
 
+class ReplacedError(RefusalError):
+    """The caller is a machine whose name another one has taken."""
+
+    MESSAGE = "another machine was enrolled under this name"
+
+
 class DisabledError(RefusalError):
     """The datacenter has switched the feature off."""
 

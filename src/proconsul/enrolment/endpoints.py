@@ -14,7 +14,7 @@ from proconsul.domain.enrolment.machines import Enrolment, Site, SiteRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment import invitations, provisioning, tokens
+from proconsul.enrolment import grants, invitations, provisioning, roles, tokens
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
@@ -96,6 +96,8 @@ class _Endpoints:
         self._require_acl_write(call)
         call.authorizer.require("operator:write")
         request.validate()
+        if request.services:
+            grants.check_servers(self._context)
         site = await self._sites.look_up(request.target)
         return await invitations.create(self._context, request, site)
 
@@ -129,7 +131,13 @@ class _Endpoints:
         """Makes all checks before the first write, and counts the use before any token exists."""
         context, applicant, datacenter = self._context, request.applicant, site.datacenter
         invitation = invitations.authorize(context, request)
+        listed = await roles.proven_machine(context, request)
+        invitations.check_roles(invitation, applicant.roles, roles.held_roles(listed))
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)
+        if listed and listed != context.membership.current.machine(
+            datacenter, applicant.node, key_hash
+        ):
+            raise EnrolmentRefusedError("a machine can change only its own roles")
         invitations.check_uses(context, invitation, applicant.node, key_hash)
         roster = provisioning.Roster(
             context.membership.current.members(datacenter),
@@ -144,10 +152,14 @@ class _Endpoints:
             founders=invitation.servers,
             now_ns=context.unix_ns(),
         )
+        if listed and listed.roles != machine.roles:
+            invitations.check_reuse(context, invitation, listed)
+            await roles.release(context, listed, machine.roles)
         await invitations.count_use(context, request, machine)
         result = await provisioning.provision(
             context, machine, site, roster, certificate, invitation.id
         )
+        await grants.redeem(context, invitation, machine)
         log.info(
             "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
             machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,
@@ -175,6 +187,7 @@ def enrolment(
         "invitation-reaping": partial(invitations.reap_forever, context),
         "machine-tokens": partial(tokens.reconcile_forever, context),
     }
+    of_primary = {"service-failover": partial(grants.keep_failover, context)}
     return Subsystem(
         [
             Endpoint(
@@ -206,8 +219,10 @@ def enrolment(
                 needs_token=False,
             ),
             Endpoint(methods.MACHINES_CLAIM_TOKENS, Cost.SIGNING, claims.claim, needs_token=False),
+            Endpoint(methods.MACHINES_GRANT, Cost.WRITE, partial(grants.change, context)),
             Endpoint(methods.MACHINES_RETURN_TOKENS, Cost.WRITE, claims.restore),
         ],
         prepare=partial(tokens.create_initial_tokens, context),
         leader_routines=routines if context.config.agent_ca.enabled else {},
+        primary_routines=of_primary if context.config.agent_ca.enabled else {},
     )

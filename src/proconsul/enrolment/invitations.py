@@ -6,6 +6,7 @@ import asyncio
 import hmac
 import logging
 import secrets
+from collections.abc import Collection
 
 from msgspec.structs import replace
 
@@ -18,7 +19,7 @@ from proconsul.domain.enrolment.machines import (
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import Revocation, Revoked
+from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment.provisioning import trusted_roots
@@ -76,6 +77,7 @@ async def create(
         pins=pins,
         epoch=admitting.latest.epoch,
         incarnation=admitting.incarnation(site.datacenter),
+        services=tuple(sorted(set(request.services))),
     )
     warnings = _warnings(context, site) if SERVER in roles else ()
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
@@ -118,7 +120,7 @@ def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
     if site.problem and (site.has_started or has_servers):
         return (
             f"{name} has servers but does not answer, and new servers will wait for them. If they are"
-            f" all lost, run `proconsul federation remove {name}` and create a new invitation.",
+            " all lost, follow docs/how-to/runbooks/lost-datacenter.md.",
         )
     return ()
 
@@ -173,16 +175,21 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
         nodes=tuple(node for node, _ in users),
         expires=_expiry(invitation),
         status=inv.USED if is_used else status,
+        services=invitation.services,
     )
 
 
 def _users(context: ServerContext, invitation: inv.Invitation) -> list[tuple[str, str]]:
     """Returns the names and keys of the machines that have used it, including revoked ones."""
-    planned = {row.accessor_id for row in invitation.uses}
+    record, planned = context.membership.refresh(), {row.accessor_id for row in invitation.uses}
     listed = {
         row.enrolment_id: (row.node, row.key_id)
-        for row in context.membership.refresh().machines.values()
-        if row.invitation == invitation.id and row.enrolment_id not in planned
+        for row in record.machines.values()
+        if row.enrolment_id not in planned
+        and (
+            row.invitation == invitation.id
+            or record.revocation(Revoked.INVITATION, f"{invitation.id}/{row.enrolment_id}")
+        )
     }
     return list(
         dict.fromkeys([*((row.node, row.key_hash) for row in invitation.uses), *listed.values()])
@@ -210,7 +217,7 @@ def _validity(context: ServerContext, invitation: inv.Invitation) -> tuple[str, 
 
 
 def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitation:
-    """Returns the valid invitation that has this secret and these roles. Raises `EnrolmentRefusedError`."""
+    """Returns the valid invitation that has this secret. Raises `EnrolmentRefusedError`."""
     digest = inv.hash_secret(request.secret)
     invitation = context.store.metadata.get(INVITATIONS, digest[: inv.ID_CHARS]).value
     if invitation is None or not hmac.compare_digest(invitation.secret_hash, digest):
@@ -220,19 +227,29 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
         )
     if reason := _validity(context, invitation)[1]:
         raise EnrolmentRefusedError(f"the invitation {invitation.id} {reason}: {_REMEDY}")
-    for role in request.applicant.roles:
-        if role not in invitation.roles:
+    return invitation
+
+
+def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collection[str]) -> None:
+    """Raises `EnrolmentRefusedError` for a role that is neither permitted nor `held` already."""
+    for role in roles:
+        if role not in (*invitation.roles, *held):
             raise EnrolmentRefusedError(
                 f"the invitation {invitation.id} is for a {' or '.join(invitation.roles)}, not for"
                 f" a {role}: change -role, or {_REMEDY}"
             )
-    return invitation
 
 
 def check_uses(context: ServerContext, invitation: inv.Invitation, node: str, key_id: str) -> None:
     """Raises `EnrolmentRefusedError` if other machines have left no use for this one."""
     if len(set(_users(context, invitation)) - {(node, key_id)}) >= invitation.uses_max:
         raise EnrolmentRefusedError(f"the invitation {invitation.id} is used up: {_REMEDY}")
+
+
+def check_reuse(context: ServerContext, invitation: inv.Invitation, machine: ListedMachine) -> None:
+    """Raises `EnrolmentRefusedError` if a machine wants other roles from its spent invitation."""
+    if invitation.id in context.membership.current.invitations_of(machine):
+        check_uses(context, invitation, "", "")  # as for a new machine
 
 
 async def count_use(context: ServerContext, request: inv.RedeemRequest, machine: Machine) -> None:

@@ -16,14 +16,17 @@ from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.machines import (
     CLIENT,
     GATEWAY,
+    NEEDS_STATE,
     SERVER,
+    STARTS_EMPTY,
     Applicant,
     Enrolment,
     Machine,
     Site,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership import REPLACED, ListedMachine, Revocation, Revoked
+from proconsul.enrolment import roles as role_changes
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
 from proconsul.enrolment.sites import primary_gateways
@@ -103,17 +106,24 @@ def plan(
     if own is None:
         _check_former_roles(node, site, roster, permitted_roles)
         _check_name_is_free(applicant, site, roster, now_ns)
-    elif own.roles != roles:
+    elif own.roles != roles and applicant.proof is None:
         raise EnrolmentRefusedError(
             f"{node} was enrolled as a {' and '.join(own.roles)}: repeat that role, or release the name"
             f" with `{_release(own)}`"
         )
-    elif (earlier := roster.planned().get(node)) and earlier.accessor_id == own.enrolment_id:
+    elif (
+        (earlier := roster.planned().get(node))
+        and (earlier.accessor_id, earlier.roles) == (own.enrolment_id, roles)
+        and applicant.start != STARTS_EMPTY
+        and applicant.proof is None  # a former founder must not found its datacenter again
+    ):
         return replace(earlier, address=applicant.address)
     servers = {row.node for row in roster.members if row.is_server} - {node}
     if servers:  # the invitation of the first server has decided
         founders = max((row.bootstrap_expect for row in roster.planned().values()), default=0)
     is_founder = SERVER in roles and not site.has_started and len(servers) < founders
+    if SERVER in roles and _begins_anew(applicant, site, servers):
+        is_founder, founders = True, 1
     return Machine(
         node,
         roles,
@@ -123,6 +133,24 @@ def plan(
         founders if is_founder else 0,
         tuple(row.node_id for row in site.holders),
     )
+
+
+def _begins_anew(applicant: Applicant, site: Site, others: Collection[str]) -> bool:
+    """Raises `EnrolmentRefusedError` for a server that would never get a leader, or would be a second one."""
+    name, is_lost = site.datacenter, bool(site.problem) and not others
+    if applicant.start == STARTS_EMPTY and not is_lost:
+        raise EnrolmentRefusedError(
+            f"{name} still has a leader or listed servers"
+            f" ({', '.join(sorted(others)) or applicant.node}): leave"
+            " -start-empty out. If they are lost, first revoke each with `proconsul machines revoke -force`"
+        )
+    if applicant.start == NEEDS_STATE and is_lost and site.has_started:
+        raise EnrolmentRefusedError(
+            f"{name} has no other server from which {applicant.node} could get its state. Add"
+            " -from-snapshot FILE, or add -start-empty to give up the keys, sessions,"
+            f" queries and local tokens of {name}"
+        )
+    return applicant.start == STARTS_EMPTY
 
 
 def _release(machine: ListedMachine) -> str:
@@ -142,7 +170,8 @@ def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collec
 
 def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns: int) -> None:
     node, datacenter = applicant.node, site.datacenter
-    if any(row.is_alive for row in site.holders):
+    is_alive = any(row.is_alive for row in site.holders)
+    if is_alive and not site.problem:
         raise EnrolmentRefusedError(
             f"the name {node} belongs to a living node of {datacenter}: choose another with -node,"
             " or stop that node and wait until `proconsul members` shows it as failed or left"
@@ -157,17 +186,32 @@ def _check_name_is_free(applicant: Applicant, site: Site, roster: Roster, now_ns
     predecessors = planned.predecessors if planned else ()
     has_died = any(row.node_id not in predecessors for row in site.holders)
     for holder in roster.holders(node):
-        if site.problem or not (has_died or now_ns - holder.enrolled_s * 10**9 > RESERVED_NS):
+        is_old = now_ns - holder.enrolled_s * 10**9 > RESERVED_NS
+        if site.problem:
+            is_dead = site.has_started and holder.roles != (CLIENT,)
+        else:
+            is_dead = has_died or is_old or holder.key_id in site.seen_keys
+        if is_alive or not is_dead:
             raise EnrolmentRefusedError(
-                f"another machine was enrolled as {node} in {datacenter}, and is not known to be dead:"
-                f" choose another name with -node, or release this one with `{_release(holder)}`"
+                f"another machine was enrolled as {node} in {datacenter}, and is not known to be dead"
+                f" ({_evidence(site)}): choose another name with -node, or release this"
+                f" one with `{_release(holder)}`"
             )
+
+
+def _evidence(site: Site) -> str:
+    for holder in (row for row in site.holders if row.is_alive):
+        if holder.is_server:
+            return "`proconsul members -wan` in the primary shows it as alive, until a minute after a failure"
+        return f"{site.datacenter} has last reported its gateway as healthy"
+    return f"{site.datacenter} does not answer" if site.problem else "it may not have started yet"
 
 
 async def _add_to_record(
     context: ServerContext, machine: Machine, datacenter: str, invitation: str
 ) -> ListedMachine:
     """Lists the machine unless it is listed, and revokes its predecessors."""
+    await role_changes.commit(context, datacenter, machine, invitation)
     holders = context.membership.refresh().members(datacenter, machine.node)
     row = next(
         (row for row in holders if row.key_id == machine.key_hash), None
@@ -182,7 +226,7 @@ async def _add_to_record(
     )
     replaced = {holder.enrolment_id for holder in holders} - {row.enrolment_id}
     await context.membership.commit(
-        row, *(Revocation(Revoked.MACHINE, old, row.enrolled_s, "replaced") for old in replaced)
+        row, *(Revocation(Revoked.MACHINE, old, row.enrolled_s, REPLACED) for old in replaced)
     )
     if replaced:
         await reconcile(context)

@@ -58,6 +58,11 @@ class Rejoiner:
         """A loop of servers, since Serf's own reconnects do not report keys. Clients have such a loop."""
         while True:
             await asyncio.sleep(REJOIN_S)
+            if namesake := self._lan.take_namesake():  # One of the two learns that it was replaced.
+                with suppress(ProconsulError, OSError):
+                    await self._introduce(
+                        Destination(self._datacenter, "", (namesake[0], self._rpc_port))
+                    )
             failed = [row for row in self._lan.members() if row.status is MemberStatus.FAILED]
             if servers := [row for row in failed if row.tags.get("role") == "consul"]:
                 with suppress(ProconsulError):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
+from proconsul.domain.enrolment.agent_ca import AGENTS
 from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
 from proconsul.domain.federation import states
 from proconsul.domain.federation.recovery import RECOVERY
@@ -37,7 +38,7 @@ class Sites:
 
     def __init__(self, context: ServerContext, gossip: ServerGossip, router: Router) -> None:
         self._context, self._lan, self._router = context, gossip.lan, router
-        self._verified = gossip.verified_lan
+        self._verified, self._wan = gossip.verified_lan, gossip.wan
 
     def local(self, node: str) -> Site:
         """Describes this datacenter, and the nodes that have the lower-case name `node`."""
@@ -60,12 +61,14 @@ class Sites:
             is_lost = recovery is not None and registered.node in recovery.missing
             is_alive = checks.get(SERF_CHECK_ID) != CRITICAL and not is_lost
             holders = [NameHolder(registered.id, is_alive, False)]
+        agent = self._context.store.metadata.get(AGENTS, node).value
         return Site(
             self._context.datacenter,
             keys_of(self._lan),
             rpc_addresses=tuple(rpc for _, rpc in servers),
             gossip_addresses=tuple(gossip for gossip, _ in servers),
             holders=tuple(holders),
+            seen_keys=agent.key_ids if agent else (),
         )
 
     async def look_up(self, datacenter: str, node: str = "") -> Site:
@@ -92,12 +95,23 @@ class Sites:
             gossip_addresses=tuple(
                 (server.address[0], self._lan.local().address[1]) for server in servers
             ),
-            holders=tuple(
-                NameHolder(row.id, False, True) for row in servers if row.node.lower() == node
-            ),
+            holders=self._remote_holders(datacenter, node),
             # Only a leader reports a federation state, and only a founder waits for further servers.
             has_started=context.store.federation.get(datacenter).value is not None
             or bool(listed and listed.gateways)
             or any(server.expect < 2 for server in servers),
             problem=problem,
+        )
+
+    def _remote_holders(self, datacenter: str, node: str) -> tuple[NameHolder, ...]:
+        """Evaluates a server as `members -wan` does, and a gateway by its datacenter's last report."""
+        if member := self._wan and self._wan.member(f"{node}.{datacenter}"):
+            return (NameHolder(member.tags.get("id", ""), member.status not in _GONE, True),)
+        if any(row.is_server for row in self._context.membership.current.members(datacenter, node)):
+            return ()
+        state = self._context.store.federation.get(datacenter).value
+        return tuple(
+            NameHolder(row.node.id, not row.is_critical, False)
+            for row in (state and state.mesh_gateways) or ()
+            if row.node.node.lower() == node
         )

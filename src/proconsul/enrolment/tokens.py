@@ -14,6 +14,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
+from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, token_kinds
 from proconsul.domain.enrolment.token_owners import TokenOwner
 from proconsul.domain.federation.membership import ListedMachine, ListedToken
@@ -34,12 +35,16 @@ UPGRADE_POLL_S = 5.0
 
 
 async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[str, str]:
-    """Returns the machine's secrets by kind. Creates the tokens that it lacks, on the primary's leader."""
+    """Returns the secrets of the machine's roles by kind. Creates missing tokens, on the primary's leader."""
     ledger, secrets = context.membership.ledger, dict[str, str]()
     earlier = ledger.rows_of(machine)
     for row in earlier:
         token = context.store.acl.token_by_accessor(row.accessor_id).value
-        if token and ledger.restorable(token.secret_id) == row:
+        if (
+            token
+            and row.kind in token_kinds(machine.roles)
+            and ledger.restorable(token.secret_id) == row
+        ):
             secrets[row.kind] = token.secret_id
     new = {}
     for kind in token_kinds(machine.roles):
@@ -62,11 +67,13 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
         if acl.token_by_secret(secret).value is not None:
             continue
         is_agent, is_taken = row.kind == AGENT, acl.token_by_accessor(row.accessor_id).value
+        service = service_of(row.kind)
         token = t.ACLToken(
             accessor_id=str(uuid.uuid4()) if is_taken else row.accessor_id,
             secret_id=secret,
             description=TokenOwner(row.kind, row.node, row.datacenter).description,
-            policies=None if is_agent else [await _ensure_policy(context, row.kind)],
+            policies=None if is_agent or service else [await _ensure_policy(context, row.kind)],
+            service_identities=[t.ACLServiceIdentity(service)] if service else None,
             node_identities=[t.ACLNodeIdentity(row.node, row.datacenter)] if is_agent else None,
             raw_create_time=raw_time(context.unix_ns()),
         )

@@ -35,16 +35,17 @@ class KeyringFileError(ProconsulError):
     """The keys could not be saved. The message is Consul's."""
 
 
-def load(path: Path, key: bytes | None, pool: str) -> Keyring | None:
+def load(path: Path, key: bytes | None, pool: str, *, is_managed: bool = False) -> Keyring | None:
     """Returns the keys in the file, or `key` if there is no file yet, which `keep` creates later.
 
-    Returns None without a file and a key, so that gossip is not encrypted. Raises `ConfigError`.
+    Returns None without a file and a key, so that gossip is not encrypted. A managed agent gets new keys
+    from its servers, so its old `key` is not worth a warning. Raises `ConfigError`.
     """
     if not path.exists():
         return Keyring(key) if key is not None else None
     keyring = _read(path)
-    if key is not None and key not in keyring.keys:
-        is_newer = newer_key(path, key, keyring) is not None
+    is_newer = newer_key(path, key, keyring) is not None
+    if key is not None and key not in keyring.keys and (is_newer or not is_managed):
         log.warning(
             "keyring doesn't include key provided with -encrypt, using keyring: keyring=%s; %s",
             pool,

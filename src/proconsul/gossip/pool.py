@@ -420,6 +420,12 @@ class GossipPool:
         """Returns True while the members that were known before the start are being tried."""
         return self._machine().rejoiner.is_trying
 
+    def take_namesake(self) -> tuple[str, int] | None:
+        """Returns the address of a node that has claimed our name since the last call. It is only a hint."""
+        node = self._machine().node
+        address, node.namesake = node.namesake, None
+        return address
+
     def local(self) -> Member:
         """Returns this node."""
         member = self._machine().roster.get(self._config.node_name)

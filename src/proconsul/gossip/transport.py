@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import Stream
-from proconsul.util.address import Address, host_port
+from proconsul.util.address import Address, bind_hint, host_port
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.memberlist")
@@ -117,8 +117,8 @@ class SocketTransport:
                 if cause.errno != errno.EADDRINUSE or attempt + 1 == attempts:
                     reason = os.strerror(cause.errno) if cause.errno else str(error)
                     raise GossipBindError(
-                        f"cannot bind gossip to {host_port((self._host, self._port))}: {reason}; is another "
-                        "agent running here? See bind_addr, ports.serf_lan and ports.serf_wan"
+                        f"cannot bind gossip to {host_port((self._host, self._port))}: {reason}; "
+                        f"{bind_hint(cause)} See bind_addr, ports.serf_lan and ports.serf_wan"
                     ) from error
 
     async def _bind(self, on_packet: OnPacket, on_stream: OnStream) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+from typing import TextIO
 
 READY = b"READY=1"
 
@@ -20,3 +21,17 @@ def notify(state: bytes) -> None:
             connection.sendto(state, address)
     except OSError:  # systemd then applies its own time limit, as without this message
         return
+
+
+def is_journal(stream: TextIO) -> bool:
+    """Returns True if the stream leads to the journal (`$JOURNAL_STREAM` in systemd.exec(5))."""
+    try:
+        status = os.fstat(stream.fileno())
+    except (OSError, ValueError):
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+
+
+def with_priority(priority: int, text: str) -> str:
+    """Marks each line with a priority of syslog, which the journal takes off again (sd-daemon(3))."""
+    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))

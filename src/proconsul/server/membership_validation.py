@@ -15,6 +15,7 @@ from typing import TypeVar
 from msgspec import json
 
 from proconsul.domain.enrolment.agent_ca import Root, Trust
+from proconsul.domain.enrolment.grants import Grant, name_problem
 from proconsul.domain.federation.membership import (
     Endorsement,
     ListedMachine,
@@ -69,6 +70,7 @@ class _Validator:
             _where(rows.revocations, lambda row: _is_storable(row) and 0 <= row.at_s <= UNIX_S_MAX),
             _where(rows.endorsements, self._is_valid_endorsement),
             _where(rows.tokens, _is_storable),
+            _where(rows.grants, self._is_valid_grant),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -101,6 +103,9 @@ class _Validator:
             )
             and all(self._is_count(root.generation) and _is_readable(root) for root in trust.roots)
         )
+
+    def _is_valid_grant(self, row: Grant) -> bool:
+        return _is_id(row.id) and not name_problem(row.service) and self._is_count(row.changes)
 
     def _is_valid_endorsement(self, row: Endorsement) -> bool:
         return _is_id(row.signer) and _is_id(row.signature) and self._is_valid_trust(row.trust)

@@ -29,7 +29,7 @@ from proconsul.server.network import WanTunnel
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.streaming.publisher import EventPublisher
-from proconsul.util.address import host_port
+from proconsul.util.address import bind_hint, host_port
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.server")
@@ -96,7 +96,7 @@ class ServerPort:
         except OSError as error:
             raise ConfigError(
                 f"ports.server: cannot listen on {host_port((host, port))} for RPC: {error.strerror}; "
-                "is another agent running here? Change bind_addr or ports.server"
+                f"{bind_hint(error)} Change bind_addr or ports.server"
             ) from error
 
     def refuse(self, refusal: Refusal) -> None:

@@ -1,4 +1,4 @@
-"""Log outputs besides the terminal: rotated files with Consul's names, and syslog."""
+"""Log outputs besides the terminal: rotated files with Consul's names, the journal, and syslog."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ import syslog
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import TextIO
 
 from typing_extensions import override
 
+from proconsul.runtime import systemd
 from proconsul.util.errors import ConfigError
 
 SYSLOG = "/dev/log"
@@ -170,6 +172,22 @@ class LogFile(logging.Handler):
         super().close()
 
 
+def _severity(record: logging.LogRecord) -> int:
+    return next(code for level, code in _SEVERITIES if record.levelno >= level)
+
+
+class Journal(logging.StreamHandler[TextIO]):
+    """A stream that leads to systemd's journal, so that `journalctl -p` can select by level."""
+
+    @override
+    def format(self, record: logging.LogRecord) -> str:
+        # journalctl would show notices in bold.
+        is_usual = record.levelno == logging.INFO
+        return systemd.with_priority(
+            syslog.LOG_INFO if is_usual else _severity(record), super().format(record)
+        )
+
+
 class Syslog(logging.Handler):
     """The machine's syslog (`enable_syslog`).
 
@@ -184,8 +202,7 @@ class Syslog(logging.Handler):
 
     @override
     def emit(self, record: logging.LogRecord) -> None:
-        severity = next(code for level, code in _SEVERITIES if record.levelno >= level)
-        head = f"<{self._facility << 3 | severity}>consul[{os.getpid()}]: "
+        head = f"<{self._facility << 3 | _severity(record)}>consul[{os.getpid()}]: "
         line = (head + self.format(record)).encode("utf-8", "backslashreplace")
         for _ in range(2):  # syslog may have been restarted
             try:

@@ -17,8 +17,9 @@ from typing import TextIO
 
 from typing_extensions import override
 
+from proconsul.runtime import systemd
 from proconsul.settings.telemetry import Logging
-from proconsul.telemetry.log_outputs import LogFile, Syslog
+from proconsul.telemetry.log_outputs import Journal, LogFile, Syslog
 from proconsul.util.throttle import Throttle
 
 TRACE = 5
@@ -186,7 +187,10 @@ def setup(settings: Logging, stream: TextIO | None = None) -> None:
     """Writes the lines of all `proconsul` loggers to `stream`, a file and syslog. Raises `ConfigError`."""
     logging.addLevelName(TRACE, "TRACE")
     formatter = JsonFormatter() if settings.json else TextFormatter()
-    handlers: list[logging.Handler] = [logging.StreamHandler(stream or sys.stdout)]
+    stream = stream or sys.stdout
+    handlers: list[logging.Handler] = [
+        Journal(stream) if systemd.is_journal(stream) else logging.StreamHandler(stream)
+    ]
     if settings.file:
         handlers.append(
             LogFile(

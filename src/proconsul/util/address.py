@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import ipaddress
 import re
 
@@ -62,3 +63,10 @@ def excess_in_target(target: str) -> str | None:
 def reachable_host(bound: str) -> str:
     """Returns the host at which this machine reaches its own socket that is bound to `bound`."""
     return {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound, bound)
+
+
+def bind_hint(error: OSError) -> str:
+    """Returns the likely cause, as a question, of an agent's failure to listen at `bind_addr`."""
+    if error.errno == errno.EADDRNOTAVAIL:
+        return "has this machine's address changed? If `proconsul setup` has set it up, run that again."
+    return "is another agent running here?"

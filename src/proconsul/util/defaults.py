@@ -11,6 +11,10 @@ ANONYMOUS_SECRET = "anonymous"
 QUERY_RETRY_S = 2.0
 """The longest delay before an agent repeats a failed blocking query. Its data is stale in the meantime."""
 
+AGENT_USER = "proconsul"
+MANAGEMENT_TOKEN_FILE = "tokens/management"
+"""In the configuration directory."""
+BACKUP_DIRECTORY = "/var/backups/proconsul"
 CONFIG_DIRECTORY = "/etc/proconsul"
 BOOTSTRAP_ONCE_FILE = "bootstrap-once"
 """A server that finds this file in its data directory starts a cluster unless it has one, and deletes it."""

@@ -59,6 +59,7 @@ ELSEWHERE = {
     "Invitation.Redeem",
     "Invitation.Revoke",
     "Machines.ClaimTokens",
+    "Machines.Grant",
     "Machines.MissingTokens",
     "Machines.ReturnTokens",
     "Machines.List",

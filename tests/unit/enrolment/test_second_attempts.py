@@ -50,7 +50,7 @@ async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Clus
     server, _ = await cluster.add_server("t1", "dc2")
     await until(lambda: len(ca_state(cluster.first.context).trust.signers) == 2)
     await server.aclose()
-    assert "proconsul federation remove dc2" in await warning(cluster)
+    assert "runbooks/lost-datacenter.md" in await warning(cluster)
 
     await cluster.first.call(methods.FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2"))
     await until(lambda: not cluster.first.router.has_datacenter("dc2"))

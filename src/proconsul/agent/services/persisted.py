@@ -229,6 +229,18 @@ class Persisted:
             return None
 
 
+def delete_service(data_dir: Path, service_id: str) -> None:
+    """Deletes a service with a single check from the files of a stopped agent. Raises `OSError`."""
+    keys = {
+        "services": service_id,
+        "services/defaults": service_id,
+        "checks": f"service:{service_id}",
+    }
+    for folder, key in keys.items():
+        for name in _names(key):
+            (data_dir / folder / name).unlink(missing_ok=True)
+
+
 def _names(key: str) -> tuple[str, str]:
     """Returns the file name that all versions of Consul read, and the one that they write since 1.11."""
     data = key.encode("utf-8", "surrogateescape")

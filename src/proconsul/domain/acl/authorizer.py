@@ -89,6 +89,10 @@ class Authorizer:
         """Returns the permissions for the services and checks of one node of this datacenter."""
         return self
 
+    def for_certificates(self) -> Authorizer:
+        """Returns the permissions that decide which services' certificates this datacenter signs."""
+        return self
+
     def reports_filtering(self, token: str) -> bool:
         """Returns True if the sender of `token` may learn that rows were hidden. Anonymous ones may not."""
         return token not in {"", ANONYMOUS_SECRET} and not self.is_unrestricted()

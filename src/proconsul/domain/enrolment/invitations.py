@@ -16,6 +16,7 @@ from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.enrolment.grants import check_names
 from proconsul.domain.enrolment.machines import ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import WriteRequest
@@ -96,6 +97,8 @@ class Invitation(msgspec.Struct, frozen=True):
     """A restore may lose some, but the membership record still names the invitation of each machine."""
     incarnation: Annotated[int, Capability.MEMBERSHIP] = 0
     """The incarnation of `datacenter` for which the invitation was made."""
+    services: Annotated[tuple[str, ...], Capability.GRANTS] = ()
+    """The names that each of its machines is granted."""
 
     @property
     def id(self) -> str:
@@ -114,12 +117,13 @@ class InvitationSummary(GoStruct, frozen=True, gc=False):
     expires: str
     """In RFC 3339."""
     status: str
+    services: tuple[str, ...] = ()
 
 
 class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
     """The only response of the HTTP API that has the secret line."""
 
-    line: str
+    line: str = ""
     warnings: tuple[str, ...] = ()
 
 
@@ -132,6 +136,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     uses: int | None = None
     servers: int | None = None
     ttl_ns: int | None = None
+    services: tuple[str, ...] = ()
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""
@@ -147,6 +152,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
             raise DomainError(f"the number of servers must be between 1 and {SERVERS_MAX}")
         if self.ttl_ns is not None and not 0 < self.ttl_ns <= TTL_HOURS_MAX * HOUR_NS:
             raise DomainError(f"the lifetime must be positive, and at most {TTL_HOURS_MAX}h")
+        check_names(self.services)
 
 
 class InviteResponse(GoStruct, frozen=True, gc=False):

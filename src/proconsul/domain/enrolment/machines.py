@@ -12,6 +12,7 @@ from collections.abc import Collection
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
@@ -33,6 +34,8 @@ POLICY_RULES = {
 }
 """By kind of token. An agent token has a node identity instead of a policy."""
 
+NEEDS_STATE, STARTS_EMPTY = "needs-state", "empty"
+"""A server without state either fetches it from a leader, or begins its datacenter anew."""
 NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -46,6 +49,14 @@ class Applicant(GoStruct, frozen=True, gc=False):
     """The IP address and the port of its LAN gossip."""
     csr: str = ""
     """A certificate signing request in PEM. Only its key counts."""
+    start: str = ""
+    """`NEEDS_STATE` or `STARTS_EMPTY` for a server that brings no state."""
+    proof: TokenClaim | None = None
+    """From a listed machine that changes its roles: its signature of `role_claim`."""
+
+    def role_claim(self, secret: str) -> TokenClaim:
+        """Returns a claim that fits only this request and this invitation. A CSR alone could be replayed."""
+        return TokenClaim(held=(HeldToken(f"roles {','.join(self.roles)} {self.csr}", secret),))
 
     def validate(self) -> None:
         """Raises `EnrolmentRefusedError` for an invalid name, role or address."""
@@ -151,3 +162,5 @@ class Site(GoStruct, frozen=True, gc=False):
     """False if it has never had a leader."""
     problem: str = ""
     """Why its leader did not answer. The other fields are incomplete then."""
+    seen_keys: tuple[str, ...] = ()
+    """The keys with which an agent of the requested name has run."""

@@ -54,6 +54,8 @@ class ClaimResult(GoStruct, frozen=True):
     """The accessor IDs of the machine's valid tokens, by kind."""
     refused: tuple[str, ...]
     """The kinds whose secret will not become valid."""
+    ungranted: tuple[str, ...] = ()
+    """The services whose name the machine may not use."""
 
 
 class LostTokens(WriteRequest, frozen=True):

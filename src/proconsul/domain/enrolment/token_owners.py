@@ -1,4 +1,4 @@
-"""Which enrolled machine a token belongs to, and how that limits a gateway's token.
+"""Which enrolled machine a token belongs to, and how that limits the tokens of its gateway and services.
 
 Consul's rules cannot say "this service, but only on this node". The limit therefore follows from the token's
 description whenever the token is resolved. It needs no migration, and so also holds for the tokens of
@@ -14,11 +14,13 @@ from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer, Permission
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment.grants import SIDECAR_SUFFIX, service_kind, service_of
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, TOKEN_KINDS
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.util.gocase import go_lower
 
-_DESCRIPTION = re.compile(rf"({'|'.join(TOKEN_KINDS)}) token of enrolled node (\S+) in (\S+)")
+_KINDS = "|".join((*TOKEN_KINDS, service_kind(r"\S+")))
+_DESCRIPTION = re.compile(rf"({_KINDS}) token of enrolled node (\S+) in (\S+)")
 
 
 class TokenOwner(NamedTuple):
@@ -33,6 +35,13 @@ class TokenOwner(NamedTuple):
         """How the token's description begins."""
         return f"{self.kind} token of enrolled node {self.node} in {self.datacenter}"
 
+    @property
+    def services(self) -> tuple[str, ...]:
+        """The services that the token may write only on this machine."""
+        if name := service_of(self.kind):
+            return name, name + SIDECAR_SUFFIX
+        return (GATEWAY_SERVICE,) if self.kind == GATEWAY else ()
+
 
 def owner_of(token: ACLToken) -> TokenOwner | None:
     """Returns None unless the token belongs to an enrolled machine. The node's name is in lower case."""
@@ -40,17 +49,17 @@ def owner_of(token: ACLToken) -> TokenOwner | None:
     return TokenOwner(label[1], go_lower(label[2]), label[3]) if label else None
 
 
-def gateway_of(token: ACLToken) -> TokenOwner | None:
-    """Returns None unless it is the token of an enrolled gateway."""
+def confined_to(token: ACLToken) -> TokenOwner | None:
+    """Returns None unless it is the token of an enrolled machine's gateway or service."""
     owner = owner_of(token)
-    return owner if owner and owner.kind == GATEWAY else None
+    return owner if owner and owner.services else None
 
 
-class GatewayAuthorizer(Authorizer):
-    """The permissions of an enrolled gateway's token in one datacenter.
+class InstanceAuthorizer(Authorizer):
+    """The permissions of such a token in one datacenter.
 
-    All gateways share one service name. Only `on_node` for the token's own machine may write that service,
-    so the token changes no other instance and no config entry, and gets no certificate.
+    All instances share one service name. Only `on_node` for the token's own machine may write that service,
+    so the token changes no other instance and no config entry. A gateway's token gets no certificate.
     """
 
     def __init__(self, granted: Authorizer, owner: TokenOwner, datacenter: str) -> None:
@@ -59,16 +68,20 @@ class GatewayAuthorizer(Authorizer):
 
     @override
     def on_node(self, node: str) -> Authorizer:
-        is_own = self._owner == (GATEWAY, go_lower(node), self._datacenter)
+        is_own = self._owner == (self._owner.kind, go_lower(node), self._datacenter)
         return self._granted if is_own else self
 
     @override
+    def for_certificates(self) -> Authorizer:
+        return self if self._owner.kind == GATEWAY else self.on_node(self._owner.node)
+
+    @override
     def service_write(self, service: str) -> bool:
-        return service != GATEWAY_SERVICE and super().service_write(service)
+        return service not in self._owner.services and super().service_write(service)
 
     @override
     def require(self, permission: Permission, *name: str) -> None:
-        if (permission, *name) == ("service:write", GATEWAY_SERVICE):
+        if (self._owner.kind, permission, *name) == (GATEWAY, "service:write", GATEWAY_SERVICE):
             raise PermissionDeniedError(
                 f"the {self._owner.description} may only register the gateway of that node:"
                 " enrol each gateway with an invitation"

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revoked
+from proconsul.domain.federation.membership import REPLACED, ListedMachine, Membership, Revoked
 from proconsul.domain.federation.removal import Exposure
 from proconsul.domain.options import WriteRequest
 from proconsul.wire.gotime import format_time
 
-ACTIVE, REVOKED, REPLACED, REMOVED = "active", "revoked", "replaced", "removed"
+ACTIVE, REVOKED, REMOVED = "active", "revoked", "removed"
 KEY_CHARS = 16
 """How much of a key's ID is shown."""
 
@@ -29,6 +30,8 @@ class MachineSummary(GoStruct, frozen=True):
     enrolled: str
     state: str
     ended: str
+    services: tuple[str, ...] = ()
+    """The granted names."""
 
 
 class MachineList(GoStruct, frozen=True):
@@ -80,7 +83,18 @@ def enrolments(record: Membership) -> list[list[ListedMachine]]:
     )
 
 
-def summarize(record: Membership, rows: list[ListedMachine]) -> MachineSummary:
+def summarize_all(record: Membership) -> tuple[MachineSummary, ...]:
+    """Describes all enrolments, with their service names."""
+    granted = record.granted()
+    return tuple(
+        summarize(record, rows, granted.get(rows[0].enrolment_id, ()))
+        for rows in enrolments(record)
+    )
+
+
+def summarize(
+    record: Membership, rows: list[ListedMachine], services: Sequence[str] = ()
+) -> MachineSummary:
     """Describes one result of `enrolments`."""
     valid = list(filter(record.belongs, rows))
     row = (valid or rows)[0]
@@ -95,6 +109,7 @@ def summarize(record: Membership, rows: list[ListedMachine]) -> MachineSummary:
         _time(row.enrolled_s),
         ACTIVE if valid else REVOKED if revoked else REPLACED if ended else REMOVED,
         _time(ended.at_s if ended else 0),
+        tuple(services),
     )
 
 

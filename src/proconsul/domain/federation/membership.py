@@ -14,6 +14,7 @@ from msgspec import Struct, field, json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
+from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.system_metadata import Record
@@ -43,7 +44,7 @@ class Datacenter(Struct, frozen=True, order=True):
 
 
 class ListedMachine(Struct, frozen=True, order=True):
-    """A key that was enrolled under a name. The row never changes."""
+    """A key that was enrolled under a name. Only a later enrolment of that key changes its roles."""
 
     datacenter: str
     node: str
@@ -123,7 +124,10 @@ class Revocation(Struct, frozen=True, order=True):
 
     kind: Revoked
     subject: str
-    """An enrolment ID, a key ID, or the ID of an invitation or a token, in lower case."""
+    """An enrolment ID, a key ID, or the ID of an invitation or a token, in lower case.
+
+    `INVITATION/ENROLMENT` is one use of an invitation, which a change of roles has spent.
+    """
     at_s: int = 0
     reason: str = ""
 
@@ -136,6 +140,8 @@ class Revocation(Struct, frozen=True, order=True):
         return min(self, other)
 
 
+REPLACED = "replaced"
+"""The reason of a revocation that a successor under the same name has caused."""
 ENDORSEMENTS_SHOWN = 6
 """Each rotation, promotion or revoked server of the primary adds one."""
 UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")
@@ -165,13 +171,16 @@ class Endorsement(Struct, frozen=True):
         return max(self, other, key=lambda row: (row.rank, json.encode(row)))
 
 
-Row: TypeAlias = Roles | Trust | Endorsement | Datacenter | ListedMachine | ListedToken | Revocation
+Row: TypeAlias = (
+    Roles | Trust | Endorsement | Datacenter | ListedMachine | ListedToken | Grant | Revocation
+)
 
 TRUST = Record("trust", Trust)
 ENDORSEMENTS = Record("endorsement", Endorsement)
 DATACENTERS = Record("datacenter", Datacenter)
 MACHINES = Record("machine", ListedMachine)
 TOKENS = Record("machine-token", ListedToken)
+GRANTS = Record("grant", Grant)
 REVOCATIONS = Record("revocation", Revocation)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
@@ -180,6 +189,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     DATACENTERS,
     MACHINES,
     TOKENS,
+    GRANTS,
     REVOCATIONS,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
@@ -196,6 +206,7 @@ class Membership(Struct, frozen=True):
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
     endorsements: Mapping[str, Endorsement] = field(default_factory=dict)
     tokens: Mapping[str, ListedToken] = field(default_factory=dict)
+    grants: Mapping[str, Grant] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -214,6 +225,7 @@ class Membership(Struct, frozen=True):
             _union({}, (row for row in rows if isinstance(row, Revocation))),
             _union({}, (row for row in rows if isinstance(row, Endorsement))),
             _union({}, (row for row in rows if isinstance(row, ListedToken))),
+            _union({}, (row for row in rows if isinstance(row, Grant))),
         )
 
     @classmethod
@@ -235,7 +247,7 @@ class Membership(Struct, frozen=True):
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
-        return rows | _encode(DATACENTERS, self.datacenters)
+        return rows | _encode(GRANTS, self.grants) | _encode(DATACENTERS, self.datacenters)
 
     def merged(self, other: Membership) -> Membership:
         """Returns the merge of both copies. It never undoes a removal, a revocation or an epoch."""
@@ -247,6 +259,7 @@ class Membership(Struct, frozen=True):
             _union(self.revocations, other.revocations.values()),
             _union(self.endorsements, other.endorsements.values()),
             _union(self.tokens, other.tokens.values()),
+            _union(self.grants, other.grants.values()),
         )
 
     @property
@@ -275,6 +288,40 @@ class Membership(Struct, frozen=True):
     def revocation(self, kind: Revoked, subject: str) -> Revocation | None:
         """Returns the revocation of something, if there is one."""
         return self.revocations.get(f"{kind}/{subject}")
+
+    def invitations_of(self, machine: ListedMachine) -> set[str]:
+        """Returns the IDs of the invitations with which a machine has joined or changed its roles."""
+        spent = (
+            row.subject.partition("/")
+            for row in self.revocations.values()
+            if row.kind is Revoked.INVITATION
+        )
+        return {
+            machine.invitation,
+            *(used for used, _, by in spent if by == machine.enrolment_id),
+        } - {""}
+
+    def replacement(self, datacenter: str, node: str, key_id: str) -> Revocation | None:
+        """Returns the revocation of a machine if a successor has taken its name."""
+        row = self.machine(datacenter, node, key_id)
+        ended = self.revocation(Revoked.MACHINE, row.enrolment_id) if row else None
+        return (
+            ended
+            if ended and (ended.reason == REPLACED or self.members(datacenter, node.lower()))
+            else None
+        )
+
+    def grant(self, enrolment_id: str, service: str) -> Grant:
+        """Returns the row of a machine's service name. It has no changes if the name was never granted."""
+        blank = Grant(enrolment_id, service)
+        return self.grants.get(blank.id, blank)
+
+    def granted(self) -> dict[str, list[str]]:
+        """Returns the sorted service names by enrolment ID."""
+        names: dict[str, list[str]] = {}
+        for row in sorted(row for row in self.grants.values() if row.is_active):
+            names.setdefault(row.enrolment_id, []).append(row.service)
+        return names
 
     def datacenter(self, name: str) -> Datacenter | None:
         """Returns the row of a datacenter's present incarnation. A removed datacenter has none."""

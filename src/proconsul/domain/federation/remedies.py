@@ -64,20 +64,19 @@ _TEXTS: dict[str, str] = {
     Action.DIAGNOSE: "on {where}, run `proconsul federation status`",
     Action.RESTART_AGENT: "on {where}, run `systemctl restart proconsul`",
     Action.RESTART_GATEWAY: "on {where}, run `systemctl restart proconsul-gateway`",
-    Action.SET_GATEWAY_FLAG: "on {where}, set `{command}` in /etc/systemd/system/"
-    "proconsul-gateway.service.d/10-setup.conf, and run `systemctl daemon-reload`",
+    Action.SET_GATEWAY_FLAG: "on {where}, run `{command}`",
     Action.SET_GATEWAY_TOKEN: "on {where}, copy the secret `gateway` from machine-tokens.json in the data "
     "directory to /etc/proconsul/tokens/gateway",
-    Action.SET_PROXY_TOKEN: "on {where}, register the services of {command} again with new tokens, and "
-    "restart their Envoys with those, or deregister them",
+    Action.SET_PROXY_TOKEN: "on {where}, give {command} new tokens, or deregister them: repeat `proconsul "
+    "services add NAME`, or else register the services again and restart their Envoys",
     Action.RUN_GATEWAY: "on {where}, restart the gateway as `{command}` "
     "(under systemd, by its unit proconsul-gateway)",
     Action.ADD_GATEWAY: "run `{command}`; on a new machine, run `proconsul setup -join -` with that line",
     Action.SET_PRIMARY_GATEWAYS: "on {where}, set `primary_gateways` to {command} and "
     "`primary_datacenter` to the present primary, and run `systemctl restart proconsul`",
-    Action.ENROL: "enrol it again, which keeps its data: on a server of the primary, run `{command}`; "
-    "on {where}, run `systemctl stop proconsul` (and proconsul-gateway, if it has one) and "
-    "`proconsul setup -join - <the options in the first line of /etc/proconsul/agent.hcl>`",
+    Action.ENROL: "enrol it again, which keeps its data: on a server of the primary, run `{command}`, with "
+    "-service for each of its services; on {where}, run `systemctl stop proconsul` (and proconsul-gateway, "
+    "if it has one), `proconsul setup -join -` once it counts as failed, and `proconsul services add NAME`",
     Action.INSTALL_CERTIFICATE: "with your own CA files, run `{command}` beside them; on {where}, "
     "install the result as `cert_file` and `key_file`, and run `proconsul reload`",
     Action.SET_GOSSIP_KEY: "on {where}, set `encrypt` to that key, delete `serf/*.keyring` in the data "

@@ -10,6 +10,7 @@ import hashlib
 from collections import defaultdict
 
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Membership, Revoked
 
@@ -47,7 +48,7 @@ class TokenLedger:
         return ListedToken(secret_hash, "", *place, owner.kind, token.accessor_id)
 
     def is_valid(self, row: ListedToken) -> bool:
-        """Returns False if the token was deleted, its machine revoked, or its datacenter removed."""
+        """Returns False if the token was deleted, or has ended with its grant, machine or datacenter."""
         record, named = self.record, self._by_name.get((row.datacenter, row.node), ())
         owners = [machine for machine in named if row.is_of(machine)]
         if owners:
@@ -60,6 +61,7 @@ class TokenLedger:
             has_owner
             and record.roles.admits(row.datacenter, row.incarnation)
             and not record.revocation(Revoked.TOKEN, row.id)
+            and not record.grant(row.enrolment_id, service_of(row.kind)).is_withdrawn
         )
 
     def is_revoked(self, token: ACLToken) -> bool:

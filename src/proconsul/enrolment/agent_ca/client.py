@@ -27,6 +27,7 @@ from proconsul.domain.enrolment.agent_ca import (
     Trust,
     TrustResponse,
 )
+from proconsul.domain.errors import ReplacedError
 from proconsul.domain.federation.membership import MACHINES
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.tls_config import TlsContexts
@@ -100,7 +101,7 @@ class CertificateRenewer:
     def _bundle(self) -> str:
         return "".join(self._tls.authority_pems)
 
-    async def run(self) -> None:
+    async def run(self, on_replaced: Callable[[], None] = lambda: None) -> None:
         """Checks in whenever it is necessary, and retries with backoff."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.5, rng=self._rng)
         logged = LogDeduplicator()
@@ -110,6 +111,9 @@ class CertificateRenewer:
                 if index := await self.check_in():
                     backoff.reset()
                     await self._wait(index)
+            except ReplacedError:
+                on_replaced()
+                await backoff.wait()
             except (ProconsulError, OSError) as error:
                 # The first failures are usual while the agent starts, or during an election.
                 if backoff.failures > 2 and logged.should_log("", time.monotonic()):

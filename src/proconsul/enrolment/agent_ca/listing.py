@@ -7,7 +7,7 @@ import logging
 from proconsul.cluster.client_view import client_view
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import DomainError, ReplacedError
 from proconsul.domain.federation.membership import (
     MACHINES,
     ListedMachine,
@@ -35,6 +35,7 @@ def new_listing(
     *,
     enrolment_id: str,
     invitation: str = "",
+    earliest_s: int = 0,
 ) -> ListedMachine:
     """Returns a signed row, which the primary's leader then commits. Raises `DomainError`."""
     state = ca_state(context)
@@ -50,7 +51,7 @@ def new_listing(
         tuple(sorted(roles)),
         context.membership.roles.incarnation(datacenter),
         invitation,
-        context.unix_ns() // 10**9,
+        max(context.unix_ns() // 10**9, earliest_s),
     )
     return sign_listing(signer, row)
 
@@ -95,6 +96,8 @@ async def recognise(
                 row.node,
                 row.datacenter,
             )
+    if membership.current.replacement(*key):
+        raise ReplacedError(f"the key of {name.node!r} is revoked")
     problem = PeerAdmission(membership.current, identity).key_problem(
         *key, is_server=name.is_server
     )

@@ -15,6 +15,7 @@ from proconsul.domain.acl.types import RESERVED_PREFIX
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment import token_claims as c
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
+from proconsul.domain.enrolment.grants import SERVICES_MAX, service_of
 from proconsul.domain.enrolment.machines import REPLICATION, TOKEN_KINDS, token_kinds
 from proconsul.domain.errors import AclDisabledError, DomainError, PermissionDeniedError
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Revocation, Revoked
@@ -26,6 +27,19 @@ from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import read
 from proconsul.state.watch import QueryResult
+
+
+async def authenticate(context: ServerContext, request: c.TokenClaim) -> ListedMachine:
+    """Returns the listed machine that has signed a claim. Raises `ProconsulError`."""
+    sender = await compute(verify_claim, request)
+    record, name = context.membership.refresh(), sender.name
+    machine = record.machine(name.datacenter, name.node, sender.key_id)
+    if machine is None or not record.belongs(machine):
+        raise PermissionDeniedError(
+            f"the key of {name.node[:64]!r} is {'revoked' if machine else 'not listed yet'}: see"
+            " `proconsul machines list`"
+        )
+    return machine
 
 
 class TokenClaims:
@@ -46,10 +60,10 @@ class TokenClaims:
 
     async def missing(self, request: c.TokenWatch, _call: Call) -> c.MissingTokens:
         """Blocks until the set of tokens that are missing in this datacenter changes."""
-        held = request.held[: len(TOKEN_KINDS)]
+        held = request.held[: len(TOKEN_KINDS) + SERVICES_MAX]
 
         def query() -> QueryResult[tuple[str, ...]]:
-            kinds = tuple(row.kind for row in held if not self._exists(row.secret))
+            kinds = tuple(row.kind for row in held if self._is_missing(row))
             return QueryResult(self._acl.last_change(), kinds, self._acl.changes())
 
         return await read(
@@ -60,6 +74,12 @@ class TokenClaims:
             until_changed=True,
         )
 
+    def _is_missing(self, held: c.HeldToken) -> bool:
+        """A service's revoked token does not count, because only `services add` can replace it."""
+        ledger = self._context.membership.ledger
+        row = ledger.listed(held.secret) if service_of(held.kind) else None
+        return not self._exists(held.secret) and (row is None or ledger.is_valid(row))
+
     def _exists(self, secret: str) -> bool:
         token = self._acl.token_by_secret(secret).value
         return token is not None and not self._context.membership.ledger.is_revoked(token)
@@ -67,9 +87,12 @@ class TokenClaims:
     async def claim(self, request: c.TokenClaim, _call: Call) -> c.ClaimResult:
         """Creates the missing tokens of the machine that has signed the request."""
         self._check_ready()
-        machine = await self._authenticate(request)
-        held = {row.kind: row for row in request.held if row.kind in token_kinds(machine.roles)}
+        machine = await authenticate(self._context, request)
         async with self._lock:
+            machine = self._context.membership.current.machines[
+                machine.id
+            ]  # its roles may have changed
+            held = {row.kind: row for row in request.held if self._is_entitled(machine, row.kind)}
             await self._retire(machine, request.retired)
             rows = {
                 token.secret: row for token in held.values() if (row := self._row(machine, token))
@@ -79,18 +102,16 @@ class TokenClaims:
             f"{machine.datacenter}/{machine.node}",
             {row.kind: row.accessor_id for row in rows.values()},
             tuple(kind for kind, token in held.items() if self._needs_replacement(machine, token)),
+            tuple(
+                name
+                for row in request.held
+                if (name := service_of(row.kind)) and row.kind not in held
+            ),
         )
 
-    async def _authenticate(self, request: c.TokenClaim) -> ListedMachine:
-        sender = await compute(verify_claim, request)
-        record, name = self._context.membership.refresh(), sender.name
-        machine = record.machines.get(f"{name.datacenter}/{name.node.lower()}/{sender.key_id}")
-        if machine is None or not record.belongs(machine):
-            raise PermissionDeniedError(
-                f"the key of {name.node[:64]!r} is {'revoked' if machine else 'not listed yet'}: see"
-                " `proconsul machines list`"
-            )
-        return machine
+    def _is_entitled(self, machine: ListedMachine, kind: str) -> bool:
+        grant = self._context.membership.current.grant(machine.enrolment_id, service_of(kind))
+        return grant.is_active or kind in token_kinds(machine.roles)
 
     async def _retire(self, machine: ListedMachine, hashes: tuple[str, ...]) -> None:
         membership, now_s = self._context.membership, self._context.unix_ns() // 10**9

@@ -1,7 +1,8 @@
 """Keeps the tokens of an enrolled machine valid. It runs on every agent with the managed CA (ADR 20).
 
 A lost token comes back with the same secret. A deleted one is replaced by a new secret, which is on disk
-before any server sees it. A token that an operator has set instead is left alone.
+before any server sees it. A token that an operator has set instead is left alone. The tokens of
+`services add` come back too, but are not replaced, since they are in files that the agent may not write.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from proconsul.domain.enrolment.grants import service_kind, service_of
 from proconsul.domain.enrolment.machines import GATEWAY, TOKEN_KINDS
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim, TokenWatch
 from proconsul.domain.errors import UnknownMethodError
@@ -48,6 +50,8 @@ class TokenUser:
     """Takes a kind and its new secret."""
     resume: Callable[[], None]
     """Repeats what has failed for lack of a token."""
+    services: Callable[[], Mapping[str, str]] = dict
+    """Returns the secrets that `services add` has configured, by service."""
 
 
 class TokenKeeper:
@@ -59,6 +63,12 @@ class TokenKeeper:
         self._foreign: set[HeldToken] = set()
         """The tokens in use that the primary did not list as this machine's."""
         self._logged = LogDeduplicator()
+        self._watching: asyncio.Timeout | None = None
+
+    def tokens_changed(self) -> None:
+        """Starts the watch again, so that it covers the tokens of a reload."""
+        if self._watching and not self._watching.expired():
+            self._watching.reschedule(0)
 
     async def run(self) -> None:
         """Watches the tokens, and claims them while any is missing."""
@@ -95,10 +105,14 @@ class TokenKeeper:
             for kind, secret in self._agent.in_use().items()
             if secret and token_hash(secret) not in own.retired
         }
-        return tuple(
+        of_roles = (
             HeldToken(kind, secrets[kind], secrets[kind] == own.secrets.get(kind))
             for kind in TOKEN_KINDS
             if kind in secrets
+        )
+        services = self._agent.services().items()
+        return *of_roles, *(
+            HeldToken(service_kind(name), secret, True) for name, secret in services
         )
 
     async def _watch(self, index: int) -> tuple[int, bool]:
@@ -109,7 +123,11 @@ class TokenKeeper:
             min_query_index=index,
             max_query_time_ns=WAIT_NS,
         )
-        response = await self._call(methods.MACHINES_MISSING_TOKENS, request)
+        try:
+            async with asyncio.timeout(None) as self._watching:
+                response = await self._call(methods.MACHINES_MISSING_TOKENS, request)
+        finally:
+            self._watching = None
         return max(response.index, 1), bool(response.kinds)  # 0 would never block
 
     async def _claim(self) -> None:
@@ -118,7 +136,7 @@ class TokenKeeper:
         claim = sign_claim(claim, self._tls.certificate_pem, self._tls.key_pem)
         async with asyncio.timeout(CALL_S):
             result = await self._call(methods.MACHINES_CLAIM_TOKENS, claim)
-        for row in held:
+        for row in (row for row in held if not service_of(row.kind)):
             if row.kind in result.accessors:
                 secrets[row.kind] = row.secret
             elif row.kind in result.refused and secrets.get(row.kind, row.secret) == row.secret:

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.federation")
 
+_Names = set[tuple[str, str]]
+
 
 def admit_by(
     context: ServerContext, port: ServerPort, tls: TlsContexts | None, record: Membership
@@ -48,30 +50,31 @@ async def keep_out(
     context: ServerContext, network: ServerNetwork, federation: Federation | None
 ) -> None:
     """Excludes members from gossip, and closes idle connections to them. Runs on every server."""
-    applied = frozenset[str](), set[tuple[str, str]]()
+    applied = frozenset[str](), _Names(), _Names()
     while True:
         record = context.membership.current
         admission = PeerAdmission(record, context.config.identity)
         removed, ended = record.roles.removed - {context.datacenter}, admission.ended_nodes()
+        no_servers = admission.ended_nodes(as_servers=True)
         if removed != applied[0]:
             log.info("datacenters that are removed from the federation: %s", sorted(removed))
-        if (removed, ended) != applied:
-            await _exclude(network, context.datacenter, removed, ended)
+        if (removed, ended, no_servers) != applied:
+            await _exclude(network, context.datacenter, removed, ended, no_servers)
         network.connections.refuse(admission.refusal)
         for name in removed - applied[0]:
             network.connections.disconnect(name)
             if federation is not None and federation.transport is not None:
                 federation.transport.retire(name)
-        applied = removed, ended
+        applied = removed, ended, no_servers
         await context.membership.next_change(record)
 
 
 async def _exclude(
-    network: ServerNetwork, own: str, removed: frozenset[str], ended: set[tuple[str, str]]
+    network: ServerNetwork, own: str, removed: frozenset[str], ended: _Names, no_servers: _Names
 ) -> None:
     def is_out_of_wan(name: str) -> bool:
         node, _, datacenter = name.rpartition(".")
-        return datacenter in removed or (datacenter, node.lower()) in ended
+        return datacenter in removed or (datacenter, node.lower()) in no_servers
 
     await network.gossip.lan.exclude(lambda name: (own, name.lower()) in ended)
     if network.gossip.wan is not None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership import REPLACED, Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.federation.membership import authority
 from proconsul.federation.membership.protocol import Hello, Session, Summary
@@ -179,7 +179,7 @@ class MembershipExchange:
             self._keyring.fingerprints if self._keyring else (),
         )
         async with asyncio.timeout(GREETING_S):
-            hello = await session.greet(own, partial(self._authenticate, stream.peer))
+            hello = await self._greet(session, own, stream.peer)
         if hello.digest != own.digest:
             async with asyncio.timeout(TRANSFER_S):
                 await session.reconcile(summary, partial(self._learn, stream.peer, hello))
@@ -189,6 +189,19 @@ class MembershipExchange:
             self._with_other_key.add(hello.datacenter)
         else:
             self._with_other_key.discard(hello.datacenter)
+
+    async def _greet(self, session: Session, own: Hello, peer: PeerInfo) -> Hello:
+        """Notifies a server that it was replaced. Its datacenter may have no other server to do so."""
+        record = self._membership.current
+        for row in (row for row in record.machines.values() if row.key_id == peer.key_id):
+            if ended := record.replacement(row.datacenter, row.node, row.key_id):
+                notice = replace(own, gossip_keys=(), ended=replace(ended, reason=REPLACED))
+                await session.greet(notice, lambda _: None)
+                raise DomainError(f"{row.node} of {row.datacenter} was replaced")
+        hello = await session.greet(own, partial(self._authenticate, peer))
+        if hello.ended:
+            self._learn(peer, hello, Membership.of(hello.ended))
+        return hello
 
     def _authenticate(self, peer: PeerInfo, hello: Hello) -> None:
         """Learns the roles too, because they decide whose rows are believed."""

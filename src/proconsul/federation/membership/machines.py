@@ -58,9 +58,7 @@ class _Machines:
     async def list_all(self, _request: DCSpecificRequest, call: Call) -> m.MachineList:
         call.authorizer.require("operator:read")
         record = self._membership.refresh()
-        rows = await compute(
-            lambda: tuple(m.summarize(record, rows) for rows in m.enrolments(record))
-        )
+        rows = await compute(m.summarize_all, record)
         return m.MachineList(rows, self._context.config.agent_ca.enabled, record.is_strict)
 
     async def withdraw(self, request: m.RevokeRequest, call: Call) -> str:
@@ -78,16 +76,17 @@ class _Machines:
             is_member = any(map(self._membership.current.belongs, rows))
             if is_member and (objection := await self._release(rows[0], request)):
                 return m.RevocationReport(f"{objection}, or repeat this with -force")
-            invitation = "" if request.keep_invitation else rows[0].invitation
+            used = self._membership.current.invitations_of(rows[0])
+            invitations = [] if request.keep_invitation else sorted(used)
             if not request.dry_run:
                 # The first row ends the connection if this request has passed the revoked machine.
                 await asyncio.shield(
-                    self._context.spawn("revocation", self._commit(rows, invitation))
+                    self._context.spawn("revocation", self._commit(rows, invitations))
                 )
         errors = {} if request.dry_run else await self._spread()
         return m.RevocationReport(
             machine=m.summarize(self._membership.current, rows),
-            closed_invitation=invitation,
+            closed_invitation=", ".join(invitations),
             confirmed=tuple(name for name, error in errors.items() if not error),
             unconfirmed={name: error for name, error in errors.items() if error},
             exposures=tuple(machine_exposures(self._context, rows[0])),
@@ -171,7 +170,7 @@ class _Machines:
                 f" {request.node} out of Raft ({str(error) or 'timeout'}): run this command there"
             )
 
-    async def _commit(self, rows: list[ListedMachine], invitation: str) -> None:
+    async def _commit(self, rows: list[ListedMachine], invitations: list[str]) -> None:
         record, now_s = self._membership.refresh(), self._context.unix_ns() // 10**9
         pending = [
             row
@@ -184,8 +183,7 @@ class _Machines:
         revocations = [
             new for row in pending for new in revocations_of(record, row, now_s, m.REVOKED)
         ]
-        if invitation:
-            revocations.append(Revocation(Revoked.INVITATION, invitation, now_s))
+        revocations += (Revocation(Revoked.INVITATION, used, now_s) for used in invitations)
         await self._membership.commit(*revocations)
         await tokens.reconcile(self._context)
         if pending:

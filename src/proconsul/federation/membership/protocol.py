@@ -14,7 +14,12 @@ from typing import TypeVar
 import msgspec
 
 from proconsul.domain.base import prepared
-from proconsul.domain.federation.membership import Endorsement, ListedMachine, Membership
+from proconsul.domain.federation.membership import (
+    Endorsement,
+    ListedMachine,
+    Membership,
+    Revocation,
+)
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
@@ -40,6 +45,8 @@ class Hello(msgspec.Struct, frozen=True):
     """The latest ones, in case the receiver's copy lacks the signer of `machines`."""
     gossip_keys: tuple[str, ...] = ()
     """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
+    ended: Revocation | None = None
+    """The receiver's own revocation, if it was replaced. The exchange ends with this hello."""
 
 
 class Summary:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
 
-from proconsul.domain.catalog.types import SERF_CHECK_ID, DeregisterRequest
+from proconsul.domain.catalog.types import CONSUL_SERVICE, SERF_CHECK_ID, DeregisterRequest
+from proconsul.domain.enrolment.grants import MANAGED_BY, SIDECAR_SUFFIX
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.log.messages import MessageType
@@ -57,7 +59,7 @@ async def withdraw(
 
 
 async def deregister_revoked(context: ServerContext) -> None:
-    """Removes the nodes of revoked machines from the catalog, so that they get no traffic."""
+    """Removes revoked machines, and services that machines have lost, from the catalog."""
     record, datacenter, catalog = (
         context.membership.refresh(),
         context.datacenter,
@@ -74,6 +76,26 @@ async def deregister_revoked(context: ServerContext) -> None:
             await context.apply(
                 MessageType.DEREGISTER, DeregisterRequest(datacenter=datacenter, node=name)
             )
+    for name, service_id in list(_ended_instances(context)):
+        request = DeregisterRequest(datacenter=datacenter, node=name, service_id=service_id)
+        await context.apply(MessageType.DEREGISTER, request)
+
+
+def _ended_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
+    """Yields (node, service ID) for former servers, and for the services of withdrawn names."""
+    record, instance = context.membership.current, context.store.catalog.instance
+    members = record.members(context.datacenter)
+    nodes = {row.enrolment_id: row.node for row in members}
+    for node in set(nodes.values()) - {row.node for row in members if row.is_server}:
+        if record.is_strict and instance(node, CONSUL_SERVICE):
+            yield node, CONSUL_SERVICE
+    for grant in record.grants.values():
+        if grant.is_withdrawn and (node := nodes.get(grant.enrolment_id, "")):
+            for service_id in (grant.service, grant.service + SIDECAR_SUFFIX):
+                if (row := instance(node, service_id)) and MANAGED_BY.items() <= (
+                    row.meta or {}
+                ).items():
+                    yield node, service_id
 
 
 async def deregister_forever(context: ServerContext) -> None:

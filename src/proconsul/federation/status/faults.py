@@ -87,8 +87,10 @@ class GatewayGroup(Struct, frozen=True):
         if new_token:
             first += (replace(step, action=Action.SET_GATEWAY_TOKEN),)
         elif wan or not exposes:
-            flag = ("-wan-address", wan) if wan else ("-expose-servers",)
-            first += (replace(step, action=Action.SET_GATEWAY_FLAG, argv=flag),)
+            flag = ("-wan-address", wan) if wan else ()
+            first += (
+                replace(step, action=Action.SET_GATEWAY_FLAG, argv=("proconsul", "setup", *flag)),
+            )
         return (*first, step)
 
     def _commands(self, wan: str, flags: tuple[str, ...]) -> Iterator[Step]:

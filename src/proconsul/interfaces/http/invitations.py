@@ -15,7 +15,7 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goduration import parse_duration_ns
 
-BODY_BYTES_MAX = 4096
+BODY_BYTES_MAX = 8192
 
 
 class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -24,6 +24,7 @@ class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
     uses: int | None = None
     servers: int | None = None
     ttl: str | None = None
+    services: tuple[str, ...] = ()
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
@@ -37,6 +38,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             roles=body.roles,
             uses=body.uses,
             servers=body.servers,
+            services=body.services,
             ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
             **api.write_options(req),
         )
@@ -44,6 +46,8 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     except (msgspec.DecodeError, ValueError, DomainError) as error:
         raise bad_request(f"Invalid invitation: {error}") from None
     created = await api.agent.rpc(methods.INVITATION_CREATE, request)
+    if body.services and not created.invitation.services:
+        raise HttpError(409, "The primary cannot grant service names: first upgrade its servers")
     summary = msgspec.structs.asdict(created.invitation)
     return api.json(req, CreatedInvitation(**summary, line=created.line, warnings=created.warnings))
 

@@ -1,9 +1,13 @@
-"""`/v1/operator/machines`: the enrolled machines of all datacenters, and their revocation."""
+"""`/v1/operator/machines`: the enrolled machines of all datacenters, their names and their revocation."""
 
 from __future__ import annotations
 
 import msgspec
 
+from proconsul.domain.base import prepared
+from proconsul.domain.enrolment.grants import GrantRequest, check_names
+from proconsul.domain.enrolment.token_claims import TokenClaim
+from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
@@ -11,6 +15,8 @@ from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+
+CLAIM_BYTES_MAX = 32 << 10
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:
@@ -21,9 +27,7 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/operator/machines/revoke, with `NODE` or `DATACENTER/NODE` in `?node`"""
-    target, _, node = req.first("node").lower().rpartition("/")
-    if not node:
-        raise bad_request("Name the machine in ?node, as NODE or DATACENTER/NODE")
+    target, node = _machine(req)
     request = RevokeRequest(
         target=target,
         node=node,
@@ -47,6 +51,44 @@ async def revoke(api: HttpApi, req: ApiRequest) -> Response:
             f"{node} would not get the report of its own revocation: run this on another machine",
         )
     return api.json(req, msgspec.to_builtins(report))
+
+
+async def grant(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT and DELETE /v1/operator/machines/services, with `?node` and `?services`"""
+    (target, node), services = _machine(req), tuple(req.first("services").split(","))
+    try:
+        check_names(services)
+    except DomainError as error:
+        raise bad_request(f"Invalid ?services: {error}") from None
+    request = GrantRequest(
+        token=api.token(req),
+        target=target or req.first("dc") or api.config.identity.datacenter,
+        node=node,
+        services=services,
+        withdraw=req.request.method == "DELETE",
+    )
+    return api.json(req, await api.agent.rpc(methods.MACHINES_GRANT, request))
+
+
+async def claim_tokens(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/internal/machine-tokens: forwards a claim that root has signed with the machine's key."""
+    await api.agent.access.require_agent_write(api.token(req))
+    try:
+        claim = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=prepared(TokenClaim))
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        raise bad_request(
+            "The body must be a claim, as `proconsul services add` sends it"
+        ) from None
+    return api.json(
+        req, msgspec.to_builtins(await api.agent.rpc(methods.MACHINES_CLAIM_TOKENS, claim))
+    )
+
+
+def _machine(req: ApiRequest) -> tuple[str, str]:
+    target, _, node = req.first("node").lower().rpartition("/")
+    if not node:
+        raise bad_request("Name the machine in ?node, as NODE or DATACENTER/NODE")
+    return target, node
 
 
 def _is_set(req: ApiRequest, name: str) -> bool:

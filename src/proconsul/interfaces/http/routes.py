@@ -163,6 +163,8 @@ def routes() -> dict[str, Route]:
         ("/v1/operator/agent-ca/rotate", WRITE, PUT, agent_ca.rotate),
         ("/v1/operator/machines", ROWS, GET, machines.list_all),
         ("/v1/operator/machines/revoke", WRITE, PUT, machines.revoke),
+        ("/v1/operator/machines/services", WRITE, ("PUT", "DELETE"), machines.grant),
+        ("/v1/internal/machine-tokens", WRITE, PUT, machines.claim_tokens),
         ("/v1/operator/keyring", EVERYBODY, ops.KEYRING_METHODS, ops.keyring),
         ("/v1/operator/raft/configuration", POINT, GET, operator.raft_configuration),
         ("/v1/operator/raft/peer", WRITE, ("DELETE",), operator.raft_peer),

@@ -88,7 +88,7 @@ class ConnectCa:
         require(authorizer.writes_anything())  # before the work of reading the request
         identity = await self._signer.identify(request.csr)
         if isinstance(identity, SpiffeServiceId):
-            authorizer.require("service:write", identity.service)
+            authorizer.for_certificates().require("service:write", identity.service)
         else:
             authorizer.require("node:write", identity.agent)
         return await self._signer.sign(request.csr, identity)

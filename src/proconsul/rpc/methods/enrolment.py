@@ -8,6 +8,7 @@ from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment import machines as en
 from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.held_certificates import Census
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.federation import machines as ma
@@ -42,6 +43,7 @@ INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, 
 INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeRequest, bool, Routing.PRIMARY, owner=Owner.PRIMARY)
 
 MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
+MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], Routing.PRIMARY, owner=Owner.PRIMARY)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
 MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owner.DATACENTER)
 MACHINES_MISSING_TOKENS = Method("Machines.MissingTokens", tc.TokenWatch, tc.MissingTokens)

@@ -16,7 +16,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import is_of_service, linked_policies, valid_policies
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.enrolment.token_owners import gateway_of
+from proconsul.domain.enrolment.token_owners import confined_to
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
@@ -286,7 +286,7 @@ class Tokens:
             raise RequestError("Changing a tokens SecretID is not permitted")
         if token.local != existing.local:
             raise RequestError(f"cannot toggle local mode of {accessor}")
-        if (owner := gateway_of(existing)) and gateway_of(token) != owner:
+        if (owner := confined_to(existing)) and confined_to(token) != owner:
             raise RequestError(
                 f'The description of {accessor} must begin with "{owner.description}",'
                 " because that limits the token to its machine"

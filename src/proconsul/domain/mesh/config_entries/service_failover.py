@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Annotated
 
+from msgspec import UNSET
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import CONSUL_SERVICE
+from proconsul.domain.fields import Later
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
@@ -22,6 +26,7 @@ class ServiceFailoverConfigEntry(ConfigEntry, frozen=True, gc=False):
     KIND = SERVICE_FAILOVER
 
     mode: str = ""
+    mesh_only: Annotated[Later[bool], Capability.GRANTS] = UNSET
 
     @override
     def problems(self) -> Iterator[str]:

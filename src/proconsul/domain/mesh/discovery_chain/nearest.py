@@ -26,7 +26,8 @@ def dns_failover(
 
     The failover of a resolver replaces the ranking. DNS cannot follow it to another service.
     """
-    if not fails_over(service, entries):
+    entry = entries.failover(service) or entries.failover(WILDCARD)
+    if not fails_over(service, entries) or (entry and entry.mesh_only):
         return []
     reachable = {neighbor.datacenter: neighbor for neighbor in ranking if neighbor.reachable}
     resolver = entries.resolver(service) or NO_RESOLVER

@@ -110,15 +110,7 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
             ),
         )
     if config.lan.memberlist.keyring is not None:
-        yield Exposure(
-            "The gossip key.",
-            (
-                'NEW=$(proconsul keygen) && proconsul keyring -install "$NEW"'
-                ' && proconsul keyring -use "$NEW"',
-                "proconsul keyring -list",
-                "proconsul keyring -remove OLD_KEY",
-            ),
-        )
+        yield Exposure("The gossip key.", ("proconsul keyring -rotate",))
     if of_server and config.connect.enabled:
         yield Exposure(
             "A signing key of the mesh's CA, which can make identities for any datacenter. Replace the"

@@ -39,6 +39,8 @@ export function askForToken() {
     verb: "Sign in",
     content: () => html`
       <p>The console can do what your token may do. The token is kept until you close this tab.</p>
+      <p>After <code>proconsul setup</code>, the first server has a token in <code>/etc/proconsul/tokens/management</code>.
+        If it is lost, run <code>proconsul acl recover</code> on a server.</p>
       <label class="field">Secret ID
         <input name="token" type="password" required pattern="[ -~]+" autocomplete="off" />
       </label>

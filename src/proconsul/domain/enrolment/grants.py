@@ -1,0 +1,86 @@
+"""The service names that an operator grants to a machine, and the tokens that follow from them (ADR 41)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+
+from msgspec import Struct
+
+from proconsul.domain.errors import DomainError
+from proconsul.domain.options import WriteRequest
+
+SERVICES_MAX = 64
+"""How many names one machine may have."""
+SIDECAR_SUFFIX = "-sidecar-proxy"
+MANAGED_BY = {"managed-by": "proconsul"}
+"""The metadata of the registrations and config entries that `services add` causes."""
+_KIND_PREFIX = "service:"
+_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+
+
+class Grant(Struct, frozen=True, order=True):
+    """A row of the membership record. A successor under the machine's name does not inherit it."""
+
+    enrolment_id: str
+    service: str
+    changes: int = 0
+    """Odd while the name is granted. It only grows, so that no restore undoes a withdrawal."""
+
+    @property
+    def id(self) -> str:
+        return f"{self.enrolment_id}/{self.service}"
+
+    @property
+    def is_active(self) -> bool:
+        return self.changes % 2 == 1
+
+    @property
+    def is_withdrawn(self) -> bool:
+        return self.changes > 0 and not self.is_active
+
+    def switched(self, *, is_active: bool) -> Grant:
+        """Returns the row that grants or withdraws the name."""
+        return Grant(self.enrolment_id, self.service, self.changes + (is_active != self.is_active))
+
+    def merged(self, other: Grant) -> Grant:
+        """Returns the later row."""
+        return max(self, other)
+
+
+class GrantRequest(WriteRequest, frozen=True):
+    """Grants names to `node` of the datacenter `target`, or withdraws them."""
+
+    datacenter: str = ""
+    target: str = ""
+    node: str = ""
+    services: tuple[str, ...] = ()
+    withdraw: bool = False
+
+
+def service_kind(service: str) -> str:
+    """Returns the kind of a machine's token for a service."""
+    return _KIND_PREFIX + service
+
+
+def service_of(kind: str) -> str:
+    """Returns the service of a kind of token, or "" for the kinds that belong to roles."""
+    return kind.removeprefix(_KIND_PREFIX) if kind.startswith(_KIND_PREFIX) else ""
+
+
+def name_problem(service: str) -> str:
+    """Returns why a name cannot be granted, or ""."""
+    if not _NAME.fullmatch(service):
+        return "must have 1 to 63 lower-case letters, digits and inner dashes"
+    if service in ("consul", "mesh-gateway") or service.endswith(SIDECAR_SUFFIX):
+        return "is reserved for servers, gateways or sidecars: choose another"
+    return ""
+
+
+def check_names(services: Collection[str]) -> None:
+    """Raises `DomainError` unless one machine may have all these names."""
+    if len(services) > SERVICES_MAX:
+        raise DomainError(f"a machine may have at most {SERVICES_MAX} service names")
+    for service in services:
+        if problem := name_problem(service):
+            raise DomainError(f"the service name {service[:70]!r} {problem}")

@@ -1,0 +1,137 @@
+"""Grants service names to machines, and lets calls find these services in every datacenter (ADR 41)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import UnmanagedError
+from proconsul.domain.enrolment.grants import (
+    MANAGED_BY,
+    GrantRequest,
+    check_names,
+    service_of,
+)
+from proconsul.domain.enrolment.invitations import Invitation
+from proconsul.domain.enrolment.machines import Machine
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.kinds import DELETE, UPSERT_CAS, WILDCARD
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.service_failover import (
+    NEAREST,
+    SERVICE_FAILOVER,
+    ServiceFailoverConfigEntry,
+)
+from proconsul.enrolment import tokens
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.table import Call
+from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.enrolment")
+
+
+def check_servers(context: ServerContext) -> None:
+    """Raises `ProconsulError` while a server of any datacenter is too old for grants and their entries."""
+    if not context.config.agent_ca.enabled:
+        raise UnmanagedError(context.datacenter)
+    sample = ConfigEntryRequest(UPSERT_CAS, context.datacenter, _failover_entry(WILDCARD))
+    context.replicas.check_command(MessageType.CONFIG_ENTRY, sample)
+
+
+def _failover_entry(name: str) -> ServiceFailoverConfigEntry:
+    return ServiceFailoverConfigEntry(
+        SERVICE_FAILOVER, name, NEAREST, mesh_only=True, meta=MANAGED_BY
+    )
+
+
+async def change(context: ServerContext, request: GrantRequest, call: Call) -> list[str]:
+    """`Machines.Grant`. Returns the names that the machine has afterwards."""
+    call.authorizer.require("acl:write")
+    if not request.withdraw:
+        check_servers(context)
+    check_names(request.services)
+    record, name = context.membership.refresh(), f"{request.target}/{request.node}"[:128]
+    holders = (
+        record.members(request.target, request.node) if request.target and request.node else []
+    )
+    if not holders:
+        raise DomainError(f"no machine {name!r} is active: see `proconsul machines list`")
+    for service in request.services if request.withdraw else ():
+        if not any(record.grant(row.enrolment_id, service).changes for row in holders):
+            raise DomainError(f"{service} was not granted to {name}: see `proconsul machines list`")
+    for machine in holders:
+        await _commit(context, machine, request.services, is_active=not request.withdraw)
+    await tokens.reconcile(context)
+    return context.membership.current.granted().get(holders[0].enrolment_id, [])
+
+
+async def redeem(context: ServerContext, invitation: Invitation, machine: Machine) -> None:
+    """Grants an invitation's names to its machine. Repeating a join undoes no withdrawal."""
+    record = context.membership.refresh()
+    row = record.machine(invitation.datacenter, machine.node, machine.key_hash)
+    new = [
+        name for name in invitation.services if not record.grant(machine.accessor_id, name).changes
+    ]
+    if row and new:
+        await _commit(context, row, new, is_active=True)
+
+
+async def _commit(
+    context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
+) -> None:
+    """Grants or withdraws names, on the primary's leader. Raises `DomainError` for too many."""
+    record, owner = context.membership.refresh(), machine.enrolment_id
+    if is_active:
+        check_names({*services, *record.granted().get(owner, ())})
+    rows = [record.grant(owner, name).switched(is_active=is_active) for name in services]
+    # A later grant must not make these secrets valid again.
+    ended = [
+        Revocation(Revoked.TOKEN, token.id, context.unix_ns() // 10**9, "withdrawn")
+        for token in context.membership.ledger.rows_of(machine)
+        if service_of(token.kind) in services and not is_active
+    ]
+    await context.membership.commit(*rows, *ended)
+    log.info(
+        "%s service names: datacenter=%s node=%s services=%s",
+        "granted" if is_active else "withdrew", machine.datacenter, machine.node, ",".join(services),
+    )  # fmt: skip
+
+
+async def keep_failover(context: ServerContext) -> None:
+    """Derives `service-failover` entries from the record, so that they also return after a restore."""
+    while True:
+        store = context.store
+        if request := _next_failover_change(context):
+            await context.apply(MessageType.CONFIG_ENTRY, request)
+        else:
+            entries = store.config_entries.all(SERVICE_FAILOVER)
+            await next_change((entries.watch, store.metadata.version().watch))
+            await asyncio.sleep(tokens.PAUSE_S)
+
+
+def _next_failover_change(context: ServerContext) -> ConfigEntryRequest | None:
+    """Each service with a machine's token gets an entry, unless an operator's entry covers it."""
+    record, ledger = context.membership.refresh(), context.membership.ledger
+    stored = {
+        row.name.lower(): row for row in context.store.config_entries.all(SERVICE_FAILOVER).value
+    }
+    wanted = {
+        name
+        for row in record.tokens.values()
+        if (name := service_of(row.kind))
+        and record.grant(row.enrolment_id, name).is_active
+        and ledger.is_valid(row)
+        and WILDCARD not in stored
+    }
+    for name in sorted(wanted ^ stored.keys()):
+        entry = _failover_entry(name)
+        if name in wanted:
+            return ConfigEntryRequest(UPSERT_CAS, context.datacenter, entry)
+        if replace(stored[name], create_index=0, modify_index=0) == entry and name != WILDCARD:
+            return ConfigEntryRequest(DELETE, context.datacenter, entry)
+    return None

@@ -1,0 +1,95 @@
+"""Changes the roles of a listed machine, on the primary's leader (ADR 42).
+
+The machine redeems an invitation with the key that it has. It keeps its enrolment, and so its service names
+and their tokens.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from proconsul.domain.enrolment.invitations import RedeemRequest
+from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, SERVER, Machine, token_kinds
+from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
+from proconsul.enrolment.agent_ca import listing
+from proconsul.enrolment.token_recovery.claims import authenticate
+from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+
+WITHDRAW_S = 5.0
+
+
+async def proven_machine(context: ServerContext, request: RedeemRequest) -> ListedMachine | None:
+    """Returns the machine that has signed the request, if any. Raises `EnrolmentRefusedError`."""
+    applicant = request.applicant
+    if applicant.proof is None:
+        return None
+    if applicant.proof.held != applicant.role_claim(request.secret).held:
+        raise EnrolmentRefusedError("the machine's signature is for another request")
+    try:
+        return await authenticate(context, applicant.proof)
+    except ProconsulError as error:
+        raise EnrolmentRefusedError(
+            f"{error}. Enrol it again with its present roles first"
+        ) from None
+
+
+def held_roles(machine: ListedMachine | None) -> tuple[str, ...]:
+    """Returns the roles that a machine's invitation need not permit."""
+    return (*machine.roles, CLIENT) if machine else ()
+
+
+async def release(context: ServerContext, machine: ListedMachine, roles: tuple[str, ...]) -> None:
+    """Frees the vote of a server that stops being one.
+
+    Raises `EnrolmentRefusedError` if its datacenter needs a role that is not in `roles`.
+    """
+    name, members = machine.datacenter, context.membership.refresh().members()
+    others = [row for row in members if row.datacenter == name and row.node != machine.node]
+    is_federated = any(row.datacenter != name for row in members)
+    for role in (SERVER, GATEWAY) if is_federated else (SERVER,):
+        if (
+            role in machine.roles
+            and role not in roles
+            and not any(role in row.roles for row in others)
+        ):
+            raise EnrolmentRefusedError(
+                f"{machine.node} is the last {role} of {name}: first add another with"
+                f" `proconsul federation invite -role {role} {name}`"
+            )
+    if machine.is_server and SERVER not in roles:
+        token = context.config.replication_token()
+        async with asyncio.timeout(WITHDRAW_S):
+            objection = await context.call(
+                methods.MACHINES_WITHDRAW, RevokeRequest(token, name, name, machine.node)
+            )
+        if objection:
+            raise EnrolmentRefusedError(objection)
+
+
+async def commit(
+    context: ServerContext, datacenter: str, planned: Machine, invitation: str
+) -> None:
+    """Gives a listed machine its planned roles, and revokes the tokens of the others."""
+    membership = context.membership
+    for old in membership.refresh().members(datacenter, planned.node):
+        if old.enrolment_id != planned.accessor_id or old.roles == planned.roles:
+            continue
+        row = listing.new_listing(
+            context, datacenter, old.node, old.key_id, planned.roles,
+            enrolment_id=old.enrolment_id, invitation=old.invitation, earliest_s=old.enrolled_s + 1,
+        )  # fmt: skip
+        ended = set(token_kinds(old.roles)).difference(token_kinds(row.roles))
+        revocations = (
+            Revocation(Revoked.TOKEN, token.id, row.enrolled_s, "its role was removed")
+            for token in membership.ledger.rows_of(old)
+            if token.kind in ended
+        )
+        await membership.commit(row, *revocations)
+        spent = f"{invitation}/{row.enrolment_id}"
+        await membership.commit(
+            Revocation(Revoked.INVITATION, spent, row.enrolled_s, "changed roles")
+        )

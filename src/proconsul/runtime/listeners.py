@@ -1,0 +1,47 @@
+"""Finds the TCP sockets that listen on this machine, from /proc/net (proc_net(5))."""
+
+from __future__ import annotations
+
+import ipaddress
+import pwd
+import struct
+from contextlib import suppress
+from itertools import islice, takewhile
+from typing import NamedTuple
+
+_LISTEN = "0A"
+
+
+class Listener(NamedTuple):
+    address: ipaddress.IPv4Address | ipaddress.IPv6Address
+    uid: int
+
+
+def listeners(port: int) -> list[Listener]:
+    """Returns the sockets at a port. The list is empty without /proc."""
+    found = []
+    for name in ("tcp", "tcp6"):
+        with suppress(OSError), open(f"/proc/net/{name}", encoding="ascii") as table:
+            rows = map(str.split, islice(table, 1, None))
+            for fields in takewhile(
+                lambda row: row[3] == _LISTEN, rows
+            ):  # the kernel lists these first
+                host, _, hex_port = fields[1].partition(":")
+                if int(hex_port, 16) == port:
+                    found.append(Listener(_address(host), int(fields[7])))
+    return found
+
+
+def is_port_of(user: str, port: int) -> bool:
+    """Returns True if this user listens at a port, and no other one does."""
+    try:
+        return {row.uid for row in listeners(port)} == {pwd.getpwnam(user).pw_uid}
+    except KeyError:
+        return False
+
+
+def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """The kernel prints each 32 bits as a number in the machine's byte order."""
+    words = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]
+    address = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))
+    return getattr(address, "ipv4_mapped", None) or address
