@@ -63,6 +63,8 @@ nav:
   - How-to guides:
       - Operate:
           - Everyday operation: how-to/operating.md
+          - Look after a machine: how-to/changing-machines.md
+          - Set it up by hand: how-to/manual-setup.md
           - Upgrade and downgrade: how-to/upgrading.md
           - Schedule and restore snapshots: how-to/snapshots.md
           - Use the console: how-to/console.md
@@ -72,6 +74,7 @@ nav:
           - Lost quorum: how-to/runbooks/lost-quorum.md
           - Lost primary: how-to/runbooks/lost-primary.md
           - Lost datacenter: how-to/runbooks/lost-datacenter.md
+          - Lost management token: how-to/runbooks/lost-token.md
           - Expired certificates: how-to/runbooks/expired-certificates.md
           - Full disk: how-to/runbooks/full-disk.md
           - A server does not start: how-to/runbooks/damaged-data.md
@@ -87,6 +90,7 @@ nav:
           - Log in with JWTs: how-to/logins.md
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
+          - Add a service: how-to/services.md
           - Route calls: how-to/routing.md
           - Configure proxies: how-to/proxy-settings.md
           - Use the transparent proxy: how-to/transparent-proxy.md

@@ -8,6 +8,7 @@ It needs pip 22.3 or newer, and neither root nor .venv. Every download has a has
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
 import shutil
@@ -28,7 +29,12 @@ AWS_SERVICES = {"s3", "signin", "sso", "sso-oidc", "sts"}
 """S3, and the services from which botocore gets credentials."""
 LAUNCHER = f"""\
 #!/{PREFIX}/bin/python -IB
+import os
 import sys
+
+# Modules are loaded on demand, so a process stays with its release while dpkg installs the next (ADR 30).
+if os.path.isdir(release := os.path.realpath("/{PREFIX}/releases/current")):
+    sys.path[:] = [release if path.endswith("/site-packages") else path for path in sys.path]
 
 from proconsul.cli.main import main
 
@@ -99,7 +105,7 @@ def build_wheel(work: Path, output: Path) -> Path:
 
 
 def prune(libraries: Path) -> None:
-    """Deletes thousands of unused files, because an agent is down while dpkg replaces each file."""
+    """Deletes thousands of unused files, because dpkg syncs each one."""
     shutil.rmtree(libraries / "libcloud/test")
     for service in (libraries / "botocore/data").iterdir():
         if service.is_dir() and service.name not in AWS_SERVICES:
@@ -128,10 +134,10 @@ def stage_program(tree: Path, libraries: Path) -> None:
     # Bytecode with hashes stays valid if an image builder resets the times of files.
     options = ["-q", "-j0", "--invalidation-mode=checked-hash", "-s", tree, "-p", "/"]
     run(python, "-IBm", "compileall", *options, target)
-    for unit, function in (("proconsul", "agent_unit"), ("proconsul-gateway", "gateway_unit")):
-        code = f"from proconsul.cli.setup import texts; print(end=texts.{function}('/usr/bin/proconsul'))"
-        write(tree / f"usr/lib/systemd/system/{unit}.service", run(python, "-IBc", code))
-    # Without this, the first boot of a machine image would enable both units.
+    code = "import json, proconsul.cli.setup.texts as t; print(json.dumps(t.units('/usr/bin/proconsul')))"
+    for unit, text in json.loads(run(python, "-IBc", code)).items():
+        write(tree / f"usr/lib/systemd/system/{unit}.service", text)
+    # Without this, the first boot of a machine image would enable all units.
     write(tree / "usr/lib/systemd/system-preset/80-proconsul.preset", "disable proconsul*\n")
 
 

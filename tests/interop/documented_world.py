@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, NamedTuple
 
-from proconsul.cli.setup.credentials import new_gossip_key
+from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued
 from proconsul.domain.enrolment.invitations import InvitationLine

@@ -31,6 +31,8 @@ REFUSED_FOR_ANOTHER_REASON = {
     "DELETE /v1/operator/federation/remove/:secondary": "are revoked: admit it with|was not removed",
     "POST /v1/operator/raft/transfer-leader": "cannot find peer",
     "PUT /v1/agent/force-leave/:member": "No node found",
+    "DELETE /v1/operator/machines/services": "was not granted",
+    "PUT /v1/internal/machine-tokens": "must be a claim",
 }
 """These cannot succeed in this small world. The error shows that the request has passed the ACLs."""
 LEAVE = "PUT /v1/agent/leave"

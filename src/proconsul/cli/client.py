@@ -11,14 +11,15 @@ import json
 import os
 import re
 import socket
+import sys
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, parse_bool
-from proconsul.util.defaults import HTTP_PORT
+from proconsul.util.defaults import CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 from proconsul.util.errors import ConfigError
 from proconsul.util.gourl import parse_url, proxy_for
 from proconsul.util.unsupported import PARTITIONS
@@ -31,6 +32,10 @@ Query = Mapping[str, Any]
 
 _READ_BYTES = 256 * 1024
 DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
+TOKEN_MISSING = (
+    "No token was given, and ACLs need one: set CONSUL_HTTP_TOKEN. After `proconsul setup`, the first\n"
+    f"server has one in {CONFIG_DIRECTORY}/{MANAGEMENT_TOKEN_FILE}, and `proconsul acl recover` replaces it."
+)
 
 
 class ApiError(CommandError):
@@ -63,6 +68,18 @@ class ConnectionSettings(NamedTuple):
     datacenter: str = ""
     stale: bool = False
     namespace: str = ""
+    timeout_s: float | None = None
+    """The limit for each operation on the socket."""
+    listening_user: str = ""
+    """The only local user who may get the token. Anybody can listen at the port while the agent is down."""
+
+    def has_expected_listener(self) -> bool:
+        """Returns False unless `listening_user` owns the TCP port, or is not set."""
+        if not self.listening_user or self.scheme == "unix":
+            return True
+        from proconsul.runtime.listeners import is_port_of
+
+        return is_port_of(self.listening_user, int(self.address.rpartition(":")[2]))
 
     # typing_extensions, for `override`, would take longer to load than the rest of a command.
     def __repr__(self) -> str:  # type: ignore[explicit-override]
@@ -124,7 +141,7 @@ def _token(parsed: Parsed, from_environment: str) -> str:
         path = os.environ.get("CONSUL_HTTP_TOKEN_FILE")
     if path:
         try:
-            with open(path, encoding="utf-8") as file:
+            with nullcontext(sys.stdin) if path == "-" else open(path, encoding="utf-8") as file:
                 text = file.read().strip()
         except OSError as error:
             raise CommandError(
@@ -228,7 +245,9 @@ class Client:
         if body is not None and not isinstance(body, bytes):
             headers["Content-Length"] = str(os.fstat(body.fileno()).st_size)
         peer = proxy or url
-        with closing(http.client.HTTPConnection(peer.host, peer.port)) as connection:
+        with closing(
+            http.client.HTTPConnection(peer.host, peer.port, self.settings.timeout_s)
+        ) as connection:
             if proxy is not None:
                 credentials = (
                     {"Proxy-Authorization": proxy.authorization} if proxy.authorization else {}
@@ -237,17 +256,20 @@ class Client:
                     connection.set_tunnel(url.host, url.port, credentials)
                 else:
                     headers, target = headers | credentials, url.absolute
+            if not self.settings.has_expected_listener():
+                raise AgentAbsentError(f"the agent does not listen at {self.settings.address}")
             self._connect(connection, url.host)
             # An agent may refuse a body before it is complete. The reason is in the response.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.request(method, target, body=body, headers=headers)
-            yield _checked(connection.getresponse())
+            yield _checked(connection.getresponse(), has_token=bool(self.settings.token))
 
     def _connect(self, connection: http.client.HTTPConnection, host: str) -> None:
         """Opens the socket. `http.client` cannot verify another name than the one that it dials."""
         s = self.settings
         if s.scheme == "unix":
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            connection.sock.settimeout(s.timeout_s)
             connection.sock.connect(s.address)
             return
         with error_prefix("Error connecting to Consul agent", ConfigError):
@@ -331,7 +353,7 @@ class Client:
         return ApiError(f"{request}: {reason if error.strerror else error}")
 
 
-def _checked(response: http.client.HTTPResponse) -> http.client.HTTPResponse:
+def _checked(response: http.client.HTTPResponse, *, has_token: bool) -> http.client.HTTPResponse:
     """Returns the response if its status is 200. Raises `ApiError` with its text."""
     if response.status == 200:
         return response
@@ -340,5 +362,8 @@ def _checked(response: http.client.HTTPResponse) -> http.client.HTTPResponse:
     body = response.read().decode("utf-8", "replace")
     status, index = response.status, int(response.getheader("X-Consul-Index") or 0)
     error = decode_error(body, ApiError)
-    ApiError.__init__(error, f"Unexpected response code: {status} ({body})", status, index, body)
+    text = f"Unexpected response code: {status} ({body})"
+    if status == 403 and not has_token and os.path.isdir(CONFIG_DIRECTORY):
+        text += f"\n{TOKEN_MISSING}"
+    ApiError.__init__(error, text, status, index, body)
     raise error

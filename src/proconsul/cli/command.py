@@ -97,7 +97,7 @@ CLIENT_FLAGS: tuple[Flag, ...] = (
     ),
     string_flag("token", "ACL token of the request. Also set by CONSUL_HTTP_TOKEN."),
     string_flag(
-        "token-file", "File with the ACL token of the request. Also set by CONSUL_HTTP_TOKEN_FILE."
+        "token-file", "File with the ACL token, or - for standard input. Also set by CONSUL_HTTP_TOKEN_FILE."
     ),
     string_flag("ca-file", "File of the CA that signed the agent. Also set by CONSUL_CACERT."),
     string_flag("ca-path", "Directory of CA certificates. Also set by CONSUL_CAPATH."),
@@ -126,11 +126,19 @@ NAMESPACED_FLAGS = (*API_FLAGS, NAMESPACE_FLAG)
 _HTTP_NAMES = frozenset(f.name for f in API_FLAGS)
 
 
-def connect(parsed: Parsed) -> Client:
-    """Returns the HTTP client for the flags and the environment. Raises CommandError."""
-    from proconsul.cli.client import Client, settings_from
+def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
+    """Returns the HTTP client for the flags and the environment. Raises CommandError.
 
-    return Client(settings_from(parsed))
+    Without a token, root gets the machine's. Commands that pass their token on, delete it, or have the
+    agent store it must turn `as_root` off.
+    """
+    from proconsul.cli.client import Client, settings_from
+    from proconsul.cli.tokens import with_root_token
+
+    settings = settings_from(parsed)
+    if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):
+        settings = with_root_token(settings)
+    return Client(settings)
 
 
 def columnize(rows: Sequence[Sequence[str]]) -> str:

@@ -93,8 +93,9 @@ GROUPS: dict[str, str] = {
       $ proconsul kv get web/connections
       $ proconsul kv get -recurse web/
       $ proconsul kv delete web/connections""",
-    "machines": """List and revoke enrolled machines
-  Shows which machines belong to the federation, and ends the access of one.
+    "machines": """Manage enrolled machines
+  Shows which machines belong to the federation, grants them service names, and ends
+  the access of one.
 
       $ proconsul machines list
       $ proconsul machines revoke dc2/web7""",
@@ -131,9 +132,10 @@ GROUPS: dict[str, str] = {
 
       $ proconsul troubleshoot upstreams""",
     "services": """Interact with services
-  Registers services with the local agent, and removes them again. `proconsul
-  catalog services` lists those of all nodes.
+  Manages the services of this machine. "add" also gets a token and runs a sidecar,
+  and "register" only registers. `proconsul catalog services` lists those of all nodes.
 
+      $ proconsul services add -port 3000 -upstream api web
       $ proconsul services register -name web -port 8080
       $ proconsul services deregister -id web""",
     "snapshot": """Saves, restores and inspects snapshots of Consul server state

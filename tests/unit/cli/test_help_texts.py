@@ -35,6 +35,10 @@ _NOT_ALONE = (
     "troubleshoot ports",
     "validate",
     "setup",
+    "services add",
+    "services remove",
+    "status",
+    "acl recover",
 )
 """Commands that go on running, wait for the agent, need larger files or change the machine. Other tests run
 them."""

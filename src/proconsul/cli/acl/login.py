@@ -53,7 +53,7 @@ def login(parsed: Parsed) -> None:
         "BearerToken": bearer,
         "Meta": pairs(parsed["meta"], "meta"),
     }
-    client = connect(parsed)
+    client = connect(parsed, as_root=False)
     with error_prefix("Error logging in"):
         secret = json.loads(client.post("/v1/acl/login", json.dumps(body).encode()))["SecretID"]
     try:
@@ -73,7 +73,7 @@ def logout(parsed: Parsed) -> None:
     """
     _refuse_arguments(parsed)
     with error_prefix("Error destroying token"):
-        connect(parsed).post("/v1/acl/logout")
+        connect(parsed, as_root=False).post("/v1/acl/logout")
 
 
 def _refuse_arguments(parsed: Parsed) -> None:

@@ -310,7 +310,8 @@ def bootstrap(parsed: Parsed) -> None:
     $ export CONSUL_HTTP_TOKEN=5d1b4c7e-3c63-4a9c-8a51-6f8f0b1f9d2e
     $ proconsul acl token list
 
-    If every such token is lost, write the reset index that the refused command
+    If every such token is lost, run "proconsul acl recover" on a server. Or
+    write the reset index that the refused command
     names to the file acl-bootstrap-reset in the leader's data directory, and run
     the command again.
     """

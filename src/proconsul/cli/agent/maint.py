@@ -35,7 +35,7 @@ def run(parsed: Parsed) -> int:
         raise CommandError("Reason may only be provided with -enable")
     if not enable and not disable and service:
         raise CommandError("Service requires either -enable or -disable")
-    client = connect(parsed)
+    client = connect(parsed, as_root=False)
     if not enable and not disable:
         return _list(client)
     path = f"/v1/agent/service/maintenance/{service}" if service else "/v1/agent/maintenance"

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
+from proconsul.cli.client import TOKEN_MISSING
+from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, err, out
 from proconsul.cli.errors import error_prefix
+from proconsul.cli.tokens import lacks_token
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.address import host_port
 
@@ -47,6 +49,8 @@ def run(parsed: Parsed) -> int:
         query["wan"] = "1"
     with error_prefix("Error retrieving members"):
         members = connect(parsed).get("/v1/agent/members", query) or []
+    if not members and lacks_token(connect(parsed)):
+        err(TOKEN_MISSING)
     for member in members:
         tags = member["Tags"]
         tags["segment"] = tags.get("segment") or "<default>"

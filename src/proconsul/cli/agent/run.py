@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import sys
+import syslog
 
 from msgspec.structs import replace
 
@@ -13,6 +15,7 @@ from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_config
 from proconsul.config.node_id import resolve_node_id
+from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError
 
@@ -29,9 +32,9 @@ def run(parsed: Parsed) -> int:
         config, warnings = load_config(parsed.argv)
         node_id = resolve_node_id(config)
     except (ConfigError, OSError) as error:
-        raise CommandError(f"==> {error}") from None
+        raise CommandError(_at(syslog.LOG_ERR, f"==> {error}")) from None
     for warning in warnings:
-        out(f"==> {warning}")
+        out(_at(syslog.LOG_WARNING, f"==> {warning}"))
     out("==> Starting Consul agent...")
     out(banner(config, node_id))
     out("\n==> Log data will now stream in as it occurs:\n")
@@ -42,6 +45,11 @@ def run(parsed: Parsed) -> int:
     from proconsul.app.agent import run as run_agent
 
     return run_agent(replace(config, node_id=node_id), warnings)
+
+
+def _at(priority: int, text: str) -> str:
+    is_service = systemd.is_journal(sys.stdout) and systemd.is_journal(sys.stderr)
+    return systemd.with_priority(priority, text) if is_service else text
 
 
 def banner(config: AgentConfig, node_id: str) -> str:
@@ -91,7 +99,7 @@ def validate(parsed: Parsed) -> None:
     if format_ not in ("", "hcl", "json"):
         raise CommandError("-config-format must be either 'hcl' or 'json'")
     flags = [part for path in parsed.args for part in ("-config-file", path)]
-    with error_prefix("Config validation failed", ConfigError):
+    with error_prefix(_at(syslog.LOG_ERR, "Config validation failed"), ConfigError):
         loaded = load_config(
             [*flags, *(("-config-format", format_) if format_ else ())], to_run_here=False
         )

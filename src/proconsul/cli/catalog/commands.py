@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from proconsul.cli.client import TOKEN_MISSING
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,
@@ -16,6 +17,7 @@ from proconsul.cli.command import (
     pairs,
 )
 from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.tokens import lacks_token
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 
 _META = strings_flag("node-meta", "Only nodes with this `key=value`. May be given several times.")
@@ -71,7 +73,7 @@ def list_nodes(parsed: Parsed) -> None:
     with error_prefix(f"Error listing {what}"):
         nodes = connect(parsed).get(path, query) or []
     if not nodes:
-        err("No nodes match the given query - try expanding your search.")
+        _explain_nothing(parsed, "nodes")
         return
     head = ["Node", "ID", "Address", "DC"]
     if parsed["detailed"]:
@@ -118,7 +120,7 @@ def list_services(parsed: Parsed) -> None:
         else:
             services = client.get("/v1/catalog/services", query) or {}
     if not services:
-        err("No services match the given query - try expanding your search.")
+        _explain_nothing(parsed, "services")
         return
     width = max(map(len, services)) + 6
     lines = [
@@ -127,3 +129,8 @@ def list_services(parsed: Parsed) -> None:
     ]
     text = "\n".join(lines)
     out(text.strip() if parsed["tags"] else text)
+
+
+def _explain_nothing(parsed: Parsed, what: str) -> None:
+    unmatched = f"No {what} match the given query - try expanding your search."
+    err(TOKEN_MISSING if lacks_token(connect(parsed)) else unmatched)

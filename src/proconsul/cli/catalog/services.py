@@ -52,7 +52,7 @@ def register(parsed: Parsed) -> None:
     for body in bodies:
         for holder in (body, *(body.get("TaggedAddresses") or {}).values()):
             _check_address(holder.get("Address", ""))
-    client = connect(parsed)
+    client = connect(parsed, as_root=False)
     for body in bodies:
         with error_prefix(f'Error registering service "{body["Name"]}"'):
             client.put_json("/v1/agent/service/register", body)

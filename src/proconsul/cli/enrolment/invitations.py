@@ -24,6 +24,7 @@ _PATH = "/v1/operator/federation/invitation"
     strings_flag(
         "role", "server, gateway or client. May be repeated. Default: server and gateway."
     ),
+    strings_flag("service", "A service name that its machines may use. May be repeated."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     uint_flag(
@@ -39,7 +40,7 @@ def invite(parsed: Parsed) -> None:
     acl:write and operator:write.
 
     $ proconsul federation invite dc2
-    $ proconsul federation invite -role client -uses 20 -ttl 8h dc1
+    $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     """
     datacenter = only_argument(parsed, "datacenter")
     body = {
@@ -47,6 +48,8 @@ def invite(parsed: Parsed) -> None:
         "Roles": [role for value in parsed["role"] for role in value.split(",")],
         **{key: parsed.given.get(key.lower()) for key in ("Uses", "Servers", "TTL")},
     }
+    if parsed["service"]:
+        body["Services"] = [name for value in parsed["service"] for name in value.split(",")]
     with error_prefix("Error creating the invitation"):
         document = json.loads(connect(parsed).put_json(_PATH, body))
         created = decode_report(document, CreatedInvitation)
@@ -56,6 +59,8 @@ def invite(parsed: Parsed) -> None:
         f"==> Invitation {created.id} admits {machines} to {datacenter} as"
         f" {' or '.join(created.roles)}, until {created.expires}. Keep it secret."
     )
+    if created.services:
+        err(f"==> They may run {', '.join(created.services)}.")
     for warning in created.warnings:
         err(f"==> Warning: {warning}")
 
@@ -74,14 +79,23 @@ def list_all(parsed: Parsed) -> None:
         out(json.dumps(rows, indent=4))
     else:
         cells = map(_row, decode_report(rows, list[InvitationSummary]))
-        head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Nodes"]
+        head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Services", "Nodes"]
         out("".join(table(head, cells)) or "There are no invitations.")
 
 
 def _row(row: InvitationSummary) -> list[str]:
     roles, nodes = ",".join(row.roles), ",".join(row.nodes)
     used = f"{len(row.nodes)} of {row.uses}"
-    return [row.id, row.datacenter, roles, row.status, used, row.expires, nodes]
+    return [
+        row.id,
+        row.datacenter,
+        roles,
+        row.status,
+        used,
+        row.expires,
+        ",".join(row.services),
+        nodes,
+    ]
 
 
 @command(*CLIENT_FLAGS, usage="[options] ID")

@@ -1,4 +1,4 @@
-"""`machines list`, `machines revoke`, and `tls cert revoke`, which is the older form of the latter."""
+"""The `machines` commands, and `tls cert revoke`, which is the older form of `machines revoke`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,16 @@ from collections.abc import Iterator
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import API_FLAGS, FORMAT_FLAG, command, connect, err, out, wants_json
+from proconsul.cli.command import (
+    API_FLAGS,
+    CLIENT_FLAGS,
+    FORMAT_FLAG,
+    command,
+    connect,
+    err,
+    out,
+    wants_json,
+)
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.reports import decode_report, numbered, only_argument, printable, table
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
@@ -56,7 +65,17 @@ def list_all(parsed: Parsed) -> None:
     if wants_json(parsed):
         out(json.dumps(document, indent=4))
     else:
-        head = ["Datacenter", "Node", "Roles", "State", "Key", "Invitation", "Enrolled", "Ended"]
+        head = [
+            "Datacenter",
+            "Node",
+            "Roles",
+            "State",
+            "Key",
+            "Invitation",
+            "Enrolled",
+            "Ended",
+            "Services",
+        ]
         out("".join(table(head, map(_cells, listed.machines))) or "No machine is listed.")
     if not listed.complete:
         err("==> Machines may be missing until the servers of all datacenters are upgraded.")
@@ -73,7 +92,41 @@ def _cells(row: MachineSummary) -> list[str]:
         row.invitation,
         row.enrolled,
         row.ended,
+        ",".join(row.services),
     ]
+
+
+@command(*CLIENT_FLAGS, usage="[options] [DATACENTER/]NODE SERVICE...")
+def grant(parsed: Parsed) -> None:
+    """Lets root on a machine run "proconsul services add" for these names. It needs
+    acl = "write".
+
+    $ proconsul machines grant dc2/app7 api billing
+    """
+    with error_prefix("Error granting names", ApiError):
+        _show_names(parsed, connect(parsed).put(f"{PATH}/services", query=_names(parsed)))
+
+
+@command(*CLIENT_FLAGS, usage="[options] [DATACENTER/]NODE SERVICE...")
+def withdraw(parsed: Parsed) -> None:
+    """Revokes a machine's tokens for these services, and takes its instances out of the
+    catalog. It needs acl = "write".
+
+    $ proconsul machines withdraw dc2/app7 billing
+    """
+    with error_prefix("Error withdrawing names", ApiError):
+        _show_names(parsed, connect(parsed).delete(f"{PATH}/services", _names(parsed)))
+    out("Its sidecars can still call others until their certificates expire, unless you stop them.")
+
+
+def _names(parsed: Parsed) -> dict[str, str]:
+    if len(parsed.args) < 2 or any(word.startswith("-") for word in parsed.args):
+        raise UsageError("Give the options first, then the machine, and then its service names")
+    return {"node": parsed.args[0], "services": ",".join(parsed.args[1:])}
+
+
+def _show_names(parsed: Parsed, response: bytes) -> None:
+    out(f"{parsed.args[0]} may run {', '.join(json.loads(response)) or 'no service'}.")
 
 
 @command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")

@@ -23,13 +23,18 @@ AGENT_PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
 _Finding = tuple[bool, str]
 """Whether a test passed, and what it found."""
 _ENVOY_FLAGS = (
-    string_flag("envoy-admin-endpoint", "The address of Envoy's admin port.", "localhost:19000"),
+    string_flag(
+        "envoy-admin-endpoint",
+        "The address of Envoy's admin port, or unix://PATH.",
+        "localhost:19000",
+    ),
     *API_FLAGS,
 )
 
 
 def _admin(parsed: Parsed, path: str, **query: str) -> Any:
-    client = Client(ConnectionSettings(parsed["envoy-admin-endpoint"]))
+    _, is_socket, address = parsed["envoy-admin-endpoint"].rpartition("unix://")
+    client = Client(ConnectionSettings(address, "unix" if is_socket else "http"))
     with error_prefix("Error querying Envoy's admin endpoint", CommandError, ValueError):
         return client.get(path, query)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-import os
+import secrets
 from typing import Any
 
 from proconsul.cli.client import Client
@@ -26,6 +26,7 @@ _CHANGES = {
     ),
     string_flag("use", "Encrypt with this key from now on. It must be installed."),
     string_flag("remove", "Forget this key. It must not be the one in use."),
+    bool_flag("rotate", "Replace all keys by a new one."),
     bool_flag("list", "List all keys and how many members have them."),
     bool_flag("list-primary", "List the keys in use and how many members use them."),
     int_flag(
@@ -45,13 +46,17 @@ def run(parsed: Parsed) -> int:
 
     $ proconsul keyring -list
 
-    A rotation has three steps. The new key comes from `proconsul keygen`:
+    To replace the key everywhere. If it fails, gossip keeps working; repeat it:
+
+    $ proconsul keyring -rotate
+
+    By hand, that takes three steps. The new key comes from `proconsul keygen`:
 
     $ proconsul keyring -install 5yT8iYUW/FBT7FYBGgjBiQ==
     $ proconsul keyring -use 5yT8iYUW/FBT7FYBGgjBiQ==
     $ proconsul keyring -remove pUqJrVyVRj5jsiYEkM/tFQ==
     """
-    actions = [name for name in ("list", "list-primary", *_CHANGES) if parsed[name]]
+    actions = [name for name in ("list", "list-primary", "rotate", *_CHANGES) if parsed[name]]
     if not actions:
         err(run.help("keyring"))
         return 1
@@ -68,11 +73,31 @@ def run(parsed: Parsed) -> int:
     if parsed["local-only"]:
         query["local-only"] = "true"
     with error_prefix("error"):
-        if actions[0] in _CHANGES:
+        if parsed["rotate"]:
+            _rotate(client, query)
+        elif actions[0] in _CHANGES:
             _change(client, actions[0], parsed[actions[0]], query)
         else:
             _list(client, actions[0], query)
     return 0
+
+
+def _rotate(client: Client, query: dict[str, str]) -> None:
+    """Each step begins only after all living members have saved the result of the previous one."""
+    pools, key = client.get("/v1/operator/keyring", query), new_gossip_key()
+    _change(client, "install", key, query)
+    _change(client, "use", key, query)
+    for old in sorted({old for pool in pools for old in pool["Keys"] or ()}):
+        _change(client, "remove", old, query)
+    out(
+        "==> Rotated the gossip key. Enrolled machines that are off fetch it when they return. With your own"
+        "\n    CA, give new and absent agents the key from `proconsul keyring -list` as encrypt."
+    )
+
+
+def new_gossip_key() -> str:
+    """Returns a random key for AES-256, in base64."""
+    return base64.b64encode(secrets.token_bytes(32)).decode()
 
 
 def _change(client: Client, action: str, key: str, query: dict[str, str]) -> None:
@@ -104,4 +129,4 @@ def generate(_: Parsed) -> None:
 
     $ proconsul keygen > gossip.key
     """
-    out(base64.b64encode(os.urandom(32)).decode())
+    out(new_gossip_key())

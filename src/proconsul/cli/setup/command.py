@@ -22,13 +22,23 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     strings_flag(
         "role",
         "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
-        " invitation's only role, or server without -join.",
+        " machine's present roles and the invitation's only role, or server on a first machine.",
     ),
     string_flag(
         "from-snapshot",
         "FILE or s3://BUCKET/KEY. Makes this machine the first server of a datacenter whose servers"
         " have all lost their state, with the state of that snapshot.",
     ),
+    bool_flag(
+        "start-empty",
+        "With -join, replace the lost only server of a secondary although there is no snapshot.",
+    ),
+    bool_flag(
+        "host-dns",
+        "Let systemd-resolved ask the agent for its domain. -host-dns=false declines.",
+        True,
+    ),
+    bool_flag("snapshots", "Let a server save hourly snapshots. -snapshots=false declines.", True),
     string_flag("node", "Name of this machine. Default: its host name."),
     string_flag(
         "address",
@@ -43,7 +53,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     strings_flag(
         "via",
         "HOST:PORT of a server (8300) or of a primary's gateway, to try besides those in the"
-        " invitation. With -from-snapshot, DATACENTER=HOST:PORT of a surviving gateway. May be repeated.",
+        " invitation. With -from-snapshot, DATACENTER=HOST:PORT of a surviving gateway. Without either,"
+        " the new address of a server that this machine has lost. May be repeated.",
     ),
     string_flag(
         "dir",
@@ -54,7 +65,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "Only correct the users and permissions that an earlier version has set up. This may"
         " restart the gateway.",
     ),
-    bool_flag("no-start", "Print the commands to run, and do not call systemd."),
+    bool_flag("no-start", "Print the commands to run, and start no unit."),
     duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),
     string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
     strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
@@ -80,6 +91,12 @@ def run(parsed: Parsed) -> None:
 
     $ proconsul setup -join - -role server
     $ proconsul setup -join @invitation.txt -role gateway -wan-address 192.0.2.5
+
+    On a machine that is set up, it changes what you name, and keeps the rest. Other
+    roles need an invitation, or the management token:
+
+    $ proconsul setup -wan-address 192.0.2.6
+    $ proconsul setup -role server -role gateway
 
     On one server of a datacenter whose servers have all lost their state:
 
@@ -137,9 +154,7 @@ def _check_flags(parsed: Parsed) -> None:
                 f"-{min(wrong)} sets this machine up, but -{min(for_others)} writes files for others:"
                 " leave one of them out"
             )
-    elif not given.keys() & {"join", "from-snapshot"} and (
-        wrong := given.keys() & {"via", "force"}
-    ):
-        raise CommandError(
-            f"-{min(wrong)} has no effect on a first server: add -join, or leave it out"
-        )
+    elif "force" in given and not given.keys() & {"join", "from-snapshot"}:
+        raise CommandError("-force has no effect on a first server: add -join, or leave it out")
+    if parsed["start-empty"] and ("join" not in given or "from-snapshot" in given):
+        raise CommandError("-start-empty needs -join, and excludes -from-snapshot")

@@ -3,29 +3,43 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-import secrets
+import re
+import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from proconsul.cli.command import out
+from proconsul.cli.operator.keyring import new_gossip_key
+from proconsul.cli.setup import host
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.texts import Datacenter
-from proconsul.cluster import tls_files
+from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine
-from proconsul.domain.enrolment.machines import Applicant, token_kinds
+from proconsul.domain.enrolment.machines import (
+    NEEDS_STATE,
+    STARTS_EMPTY,
+    Applicant,
+    Enrolment,
+    token_kinds,
+)
 from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.client import NoServerReachedError, enrol
 from proconsul.pki import agent_ca
+from proconsul.pki.certificates import facts_of, key_pem_of, load_key
+from proconsul.pki.token_claims import sign_claim
 from proconsul.runtime import atomic_file
+from proconsul.util import defaults
+from proconsul.util.errors import ProconsulError
 
 PENDING_KEY_FILE = "join-key.pem"
 """Exists in the configuration directory while a join is unfinished. The same key costs no second use."""
-_GOSSIP_KEY_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -43,10 +57,6 @@ class Credentials:
     """Only for the first server of a primary."""
     is_new_machine: bool = True
     """False if it has kept its key, and with that the tokens in its data directory."""
-
-
-def new_gossip_key() -> str:
-    return base64.b64encode(secrets.token_bytes(_GOSSIP_KEY_BYTES)).decode()
 
 
 def new_token() -> str:
@@ -72,19 +82,72 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
     if is_new := not pending.exists():
         atomic_file.write(pending, agent_ca.new_key())
     key = pending.read_text(encoding="utf-8")
-    address = (plan.machine.address, gossip_port)
-    applicant = Applicant(plan.machine.name, plan.roles, address, agent_ca.signing_request(key))
     try:
-        enrolment = asyncio.run(enrol(invitation, applicant, plan.via))
+        enrolment = asyncio.run(enrol(invitation, _applicant(plan, key, gossip_port), plan.via))
     except (EnrolmentRefusedError, NoServerReachedError):
         if is_new:
             pending.unlink()
         raise
-    if not (enrolment.retry_join or enrolment.bootstrap_expect or plan.snapshot):
+    if fault := facts_of(enrolment.certificate).validity.fault(time.time()):
+        # The first server of a datacenter could neither use nor renew it.
+        raise ProconsulError(
+            f"The new certificate {fault}: correct the clock of this machine or of the servers of"
+            f" {enrolment.primary_datacenter}, and repeat the command"
+        )
+    if not (enrolment.retry_join or enrolment.bootstrap_expect or plan.snapshot or plan.saved):
         out(
             f"==> Warning: the primary knows no address in {enrolment.datacenter}, so this agent will find"
-            f" nobody. Put a server's address into retry_join in {plan.config / 'local.hcl'}, and restart it"
+            " nobody. Run `proconsul setup -via ADDRESS` with the address of a server"
         )
+    return _enrolled(key, enrolment, is_new_machine=True)
+
+
+def change_roles(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credentials:
+    """Enrols the machine's present key with the planned roles. Raises `ProconsulError`, `OSError`."""
+    with host.as_owner(plan.directory):
+        (certificate, key), known = read_identity(plan.data), membership_file.read(plan.data)
+    applicant = _applicant(plan, key, gossip_port)
+    proof = sign_claim(applicant.role_claim(invitation.secret), certificate, key)
+    enrolment = asyncio.run(enrol(invitation, replace(applicant, proof=proof), plan.via))
+    founders = (
+        0
+        if (plan.data / "raft").exists() and enrolment.bootstrap_expect == 1
+        else enrolment.bootstrap_expect
+    )
+    record = known.merged(Membership.decode(enrolment.membership or {}))
+    return _enrolled(
+        key,
+        replace(enrolment, membership=record.encode(), bootstrap_expect=founders),
+        is_new_machine=False,
+    )
+
+
+def read_identity(data_dir: Path) -> tuple[str, str]:
+    """Returns the machine's certificate chain and its key, in PEM. Raises `ProconsulError`, `OSError`."""
+    both = (data_dir / defaults.AGENT_CERT_FILE).read_text(encoding="ascii", errors="replace")
+    chain = re.findall(r"(?s)-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n", both)
+    return "".join(chain), key_pem_of(load_key(both))
+
+
+def has_raft_state(plan: Plan) -> bool:
+    """Returns True if the machine has the state of a server."""
+    if not (plan.data / "raft").exists():
+        return False
+    from proconsul.cli.setup import saved_state  # it loads the whole state store
+
+    with host.as_owner(plan.directory):
+        return saved_state.has_raft_state(plan.data)
+
+
+def _applicant(plan: Plan, key: str, gossip_port: int) -> Applicant:
+    own, brings_state = plan.machine, plan.snapshot or (plan.data / "raft").exists()
+    state = STARTS_EMPTY if plan.starts_empty else "" if brings_state else NEEDS_STATE
+    return Applicant(
+        own.name, plan.roles, (own.address, gossip_port), agent_ca.signing_request(key), state
+    )
+
+
+def _enrolled(key: str, enrolment: Enrolment, *, is_new_machine: bool) -> Credentials:
     is_first = enrolment.bootstrap_expect == 1
     datacenter = Datacenter(
         enrolment.datacenter,
@@ -95,4 +158,11 @@ def redeem(plan: Plan, invitation: InvitationLine, gossip_port: int) -> Credenti
         enrolment.domain,
     )
     install = partial(tls_files.install_enrolment, key=key, enrolment=enrolment)
-    return Credentials(datacenter, is_first, enrolment.gossip_keys, enrolment.tokens, install)
+    return Credentials(
+        datacenter,
+        is_first,
+        enrolment.gossip_keys,
+        enrolment.tokens,
+        install,
+        is_new_machine=is_new_machine,
+    )

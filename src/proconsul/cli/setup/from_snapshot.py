@@ -15,8 +15,9 @@ from pathlib import Path
 
 from proconsul.cli.command import out
 from proconsul.cli.errors import CommandError
+from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cli.setup import credentials, host, server_identity
-from proconsul.cli.setup.credentials import Credentials, new_gossip_key, new_token
+from proconsul.cli.setup.credentials import Credentials, new_token
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.saved_state import SavedState
 from proconsul.cli.setup.server_identity import ServerIdentity

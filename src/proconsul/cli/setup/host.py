@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import pwd
+import re
 import shutil
 import socket
 import stat
@@ -24,6 +25,7 @@ from proconsul.cli.setup.texts import (
 )
 from proconsul.config import sockaddr
 from proconsul.util.address import Address, host_port
+from proconsul.util.defaults import BACKUP_DIRECTORY
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 PACKAGED_UNIT_DIRECTORY = Path("/usr/lib/systemd/system")
@@ -51,6 +53,31 @@ def default_address(interfaces: list[sockaddr.Interface]) -> str:
             f"Choose the address at which other agents reach this machine with -address. It has {known}"
         )
     return found[0]
+
+
+def following_template(address: str, interfaces: list[sockaddr.Interface]) -> str:
+    """Returns a template for this address, or for the one that its interface has instead after a boot.
+
+    Only the first IPv4 address of an interface has a clear successor. Any other is returned as it is.
+    """
+    first: dict[str, str] = {}
+    for row in interfaces:
+        if row.address.version == 4 and not (row.address.is_loopback or row.address.is_link_local):
+            first.setdefault(row.name, str(row.address))
+    name = next((name for name in first if first[name] == address), "")
+    if not re.fullmatch(r"[\w.-]+", name):
+        return address
+    present = f"GetAllInterfaces | include `network` `{address}/32` | attr `address`"
+    successor = (
+        f"GetAllInterfaces | include `name` `^{name}$` | include `type` `IPv4` | exclude"
+        " `rfc` `3927` | attr `address`"
+    )
+    return f"{{{{ with {present} }}}}{{{{ . }}}}{{{{ else }}}}{{{{ {successor} }}}}{{{{ end }}}}"
+
+
+def read(path: Path) -> str:
+    """Returns the content of a file, or "" if it is missing."""
+    return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
 
 def program() -> str:
@@ -144,6 +171,9 @@ def create_users(*, has_gateway: bool) -> None:
     os.chown(CONFIG_DIRECTORY, 0, user.pw_gid)
     CONFIG_DIRECTORY.chmod(0o2750)  # New files inherit the group.
     os.chown(DATA_DIRECTORY, user.pw_uid, user.pw_gid)
+    if not (backups := Path(BACKUP_DIRECTORY)).exists():
+        backups.mkdir(mode=0o700, parents=True)
+        os.chown(backups, user.pw_uid, user.pw_gid)
 
 
 def share_gateway_token() -> None:

@@ -13,8 +13,9 @@ from pathlib import Path
 
 from proconsul.cli.command import err, out
 from proconsul.cli.errors import CommandError
+from proconsul.cli.operator.keyring import new_gossip_key
 from proconsul.cli.setup import host, texts
-from proconsul.cli.setup.credentials import new_gossip_key, new_token
+from proconsul.cli.setup.credentials import new_token
 from proconsul.cli.setup.texts import Datacenter, Machine
 from proconsul.config.goflags import Parsed
 from proconsul.pki import certs

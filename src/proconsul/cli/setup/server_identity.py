@@ -12,15 +12,22 @@ from pathlib import Path
 from cryptography import x509
 
 from proconsul.cli.errors import CommandError
+from proconsul.cli.setup.credentials import read_identity
 from proconsul.cli.setup.plan import Plan
 from proconsul.cli.setup.saved_state import SavedState
 from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer
-from proconsul.domain.federation.membership import ListedMachine, Membership, Revocation, Revoked
+from proconsul.domain.federation.membership import (
+    REPLACED,
+    ListedMachine,
+    Membership,
+    Revocation,
+    Revoked,
+)
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import claims_of
-from proconsul.pki.certificates import facts_of, key_pem_of, load_key
+from proconsul.pki.certificates import facts_of
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
 from proconsul.util.validity import Validity
@@ -39,11 +46,10 @@ class ServerIdentity:
     @classmethod
     def read(cls, data_dir: Path) -> ServerIdentity:
         """Raises `OSError`, `ProconsulError`."""
-        both = (data_dir / defaults.AGENT_CERT_FILE).read_text(encoding="ascii", errors="replace")
         bundle = (data_dir / defaults.AGENT_CA_FILE).read_text(encoding="ascii", errors="replace")
-        key, row = key_pem_of(load_key(both)), tls_files.read_listing(data_dir)
+        (chain, key), row = read_identity(data_dir), tls_files.read_listing(data_dir)
         record = membership_file.read(data_dir).merged(Membership.of(*filter(None, [row])))
-        return cls(key, Issued(both.replace(key, ""), bundle), row, record)
+        return cls(key, Issued(chain, bundle), row, record)
 
     @classmethod
     def written_by(cls, write: Callable[[Path], object]) -> ServerIdentity:
@@ -87,7 +93,7 @@ class ServerIdentity:
             return self
         namesakes = self.record.members(own.datacenter, own.node)
         lost = [row for row in namesakes if row.enrolment_id != own.enrolment_id]
-        return self.knowing(_ending(lost, "replaced"))
+        return self.knowing(_ending(lost, REPLACED))
 
     def ended(self) -> Membership:
         """Returns the rows that withdraw this enrolment."""

@@ -9,14 +9,13 @@ from collections.abc import Sequence
 from proconsul.cli.client import ApiError, Client, ConnectionSettings
 from proconsul.cli.command import out
 from proconsul.cli.errors import CommandError
-from proconsul.cli.setup import host, texts
-from proconsul.cli.setup.plan import GATEWAY_PORT, Plan
+from proconsul.cli.setup import host, texts, units
+from proconsul.cli.setup.plan import GATEWAY_PORT, HOST_DNS, Plan
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
-from proconsul.runtime import atomic_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import ListenAddress
-from proconsul.util.address import host_port
+from proconsul.util.address import host_port, reachable_host
 
 GATEWAY_ADMIN_PORT = 19443
 """Leaves Envoy's usual port, 19000, to a sidecar on the same machine."""
@@ -29,43 +28,67 @@ def _commands(plan: Plan, config: AgentConfig) -> dict[str, list[str]]:
     commands = {texts.AGENT_UNIT: [program, "agent", "-config-dir", str(plan.config)]}
     if plan.wan_address:
         address = plan.machine.address
+        lan = host_port((plan.address_template(), GATEWAY_PORT))
+        wan = lan if plan.wan_address == (address, GATEWAY_PORT) else host_port(plan.wan_address)
         # Several gateways on one machine differ in their loopback addresses.
         admin = address if address.startswith("127.") else "127.0.0.1"
         commands[texts.GATEWAY_UNIT] = [
             program, "connect", "envoy", "-gateway=mesh", "-register", "-expose-servers",
-            "-address", host_port((address, GATEWAY_PORT)),
-            "-wan-address", host_port(plan.wan_address),
+            "-address", lan,
+            "-wan-address", wan,
             "-token-file", str(plan.config / texts.GATEWAY_TOKEN_FILE),
-            "-http-addr", _url(config.addresses.http),
-            "-grpc-addr", _url(config.addresses.grpc),
+            "-http-addr", url_of(config.addresses.http),
+            "-grpc-addr", url_of(config.addresses.grpc),
             "-admin-bind", host_port((admin, GATEWAY_ADMIN_PORT)),
         ]  # fmt: skip
     return commands
 
 
-def _url(addresses: Sequence[ListenAddress]) -> str:
-    """Prefers TCP, because the gateway's user cannot reach the agent's Unix sockets."""
+def url_of(addresses: Sequence[ListenAddress]) -> str:
+    """Returns the URL of a listener. It prefers TCP, because an Envoy's user cannot open Unix sockets."""
     first = min(addresses, key=lambda address: isinstance(address, str))
-    return f"unix://{first}" if isinstance(first, str) else f"http://{host_port(first)}"
+    return (
+        f"unix://{first}"
+        if isinstance(first, str)
+        else f"http://{host_port((reachable_host(first[0]), first[1]))}"
+    )
 
 
 def write_units(plan: Plan, config: AgentConfig) -> None:
-    """Writes the gateway's drop-in, and the units that no package has installed, if there is systemd."""
-    if not host.UNIT_DIRECTORY.is_dir():
-        return
-    for name, command in _commands(plan, config).items():
-        is_agent = name == texts.AGENT_UNIT
-        unit = (texts.agent_unit if is_agent else texts.gateway_unit)(command[0])
-        own = host.UNIT_DIRECTORY / f"{name}.service"
-        packaged = host.PACKAGED_UNIT_DIRECTORY / own.name
-        if packaged.exists() and packaged.read_bytes() == unit.encode():
-            own.unlink(missing_ok=True)  # It would hide the changes of later packages.
-        else:
-            atomic_file.write(own, unit, 0o644)
-        if not is_agent:
-            # The name sorts before override.conf, so that `systemctl edit` wins.
-            drop_in = own.with_suffix(".service.d") / "10-setup.conf"
-            atomic_file.write(drop_in, texts.gateway_drop_in(command), 0o644)
+    """Installs the units that the machine needs, and removes the others."""
+    units.install(texts.AGENT_UNIT)
+    if command := _commands(plan, config).get(texts.GATEWAY_UNIT):
+        units.install(texts.GATEWAY_UNIT, texts.command_drop_in(command))
+    else:
+        units.remove(texts.GATEWAY_UNIT)
+    if HOST_DNS in plan.declined or not config.addresses.dns:
+        units.remove(texts.DNS_UNIT)
+    elif units.state("systemd-resolved") == "active":
+        address, port = config.addresses.dns[0]
+        server, domain = host_port((reachable_host(address), port)), config.domain.rstrip(".")
+        units.install(texts.DNS_UNIT, f"[Service]\nEnvironment=SERVER={server} DOMAIN={domain}\n")
+
+
+def added_services(plan: Plan) -> list[str]:
+    """Returns the names of the services whose sidecar has a unit."""
+    files = sorted(plan.config.glob(f"{texts.SERVICE_TOKEN_PREFIX}*"))
+    names = (path.name.partition("-")[2] for path in files)
+    return [name for name in names if units.drop_in(texts.SIDECAR_UNIT + name).exists()]
+
+
+def _start_host_dns(config: AgentConfig) -> None:
+    """The agent works without it, so a failure only causes a warning."""
+    try:
+        host.run("systemctl", "enable", "--now", texts.DNS_UNIT)
+    except CommandError:
+        out(
+            f"==> Warning: systemd-resolved was not configured. See `journalctl -u {texts.DNS_UNIT}`"
+        )
+    else:
+        out(
+            "==> Programs on this machine can look up the services of"
+            f" {config.datacenter} as NAME.service.{config.domain.rstrip('.')}"
+        )
 
 
 def print_commands(plan: Plan, config: AgentConfig) -> None:
@@ -82,11 +105,11 @@ def print_commands(plan: Plan, config: AgentConfig) -> None:
 
 def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
     """Starts the units. Returns True if they work, and False if it did not wait. Raises `CommandError`."""
-    units = list(_commands(plan, config))
-    host.run("systemctl", "daemon-reload")
-    for unit in units:
-        host.run("systemctl", "enable", "--now", "--no-block", unit)
-    out(f"==> Started {' and '.join(units)}")
+    names = list(_commands(plan, config))
+    units.start(*names, *(texts.SIDECAR_UNIT + name for name in added_services(plan)))
+    out(f"==> Started {' and '.join(names)}")
+    if units.drop_in(texts.DNS_UNIT).exists():
+        _start_host_dns(config)
     if config.bootstrap_expect or not (config.server or config.join_lan.retry_join):
         out(
             f"==> {config.node_name} will be ready when the servers of {plan.datacenter} are set up"
@@ -99,7 +122,7 @@ def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
         if time.monotonic() >= deadline:
             raise CommandError(
                 f"{config.node_name} is set up and keeps trying, but is not ready after {wait_s:g} s:"
-                f" {problem}\nSee `journalctl -u {' -u '.join(units)}`, and check that the ports 8300 to"
+                f" {problem}\nSee `journalctl -u {' -u '.join(names)}`, and check that the ports 8300 to"
                 " 8302 are open within the datacenter. Repeat this command to check again"
             )
         time.sleep(POLL_S)
@@ -109,8 +132,10 @@ def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
 
 def _problem(plan: Plan, config: AgentConfig) -> str:
     """Returns "" if the leader accepts the machine's token, and lists it and its gateway as healthy."""
-    scheme, _, address = _url(config.addresses.http).partition("://")
-    agent = Client(ConnectionSettings(address, scheme, config.acl.tokens.dns))
+    scheme, _, address = url_of(config.addresses.http).partition("://")
+    agent = Client(
+        ConnectionSettings(address, scheme, config.acl.tokens.dns, listening_user=texts.USER)
+    )
     try:
         checks = agent.get(f"/v1/health/node/{config.node_name}")
     except ApiError as error:

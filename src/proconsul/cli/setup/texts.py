@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -12,10 +13,12 @@ from proconsul.util import defaults
 
 CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")
-USER, GATEWAY_USER = "proconsul", "proconsul-gateway"
+USER, GATEWAY_USER = defaults.AGENT_USER, "proconsul-gateway"
 AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
 AGENT_UNIT, GATEWAY_UNIT = "proconsul", "proconsul-gateway"
+SIDECAR_UNIT, DNS_UNIT = "proconsul-sidecar@", "proconsul-dns"
+SERVICE_TOKEN_PREFIX = "tokens/service-"
 
 GATEWAY_BY_HAND = (
     f"Run the gateway as the user {GATEWAY_USER}, with the content of"
@@ -27,6 +30,14 @@ GATEWAY_ISOLATION = f"""\
 Group={GATEWAY_USER}
 TemporaryFileSystem={CONFIG_DIRECTORY}:ro
 BindReadOnlyPaths=-{CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE}
+"""
+
+_ENVOY_ORDER = """\
+# It does not depend on the agent's unit. Envoy keeps passing calls on while the agent is stopped, and
+# must not start it. At its own start, it waits for the agent.
+Wants=network-online.target
+After=network-online.target
+StartLimitIntervalSec=0
 """
 
 _SANDBOX = """\
@@ -119,6 +130,15 @@ connect {{
 {server}"""
 
 
+def snapshots_config(directory: str) -> str:
+    """Returns a server's default schedule. With "", the snapshots are in the data directory."""
+    storage = f" local_storage {{ path = {_hcl(directory)} }} " if directory else ""
+    return f"""
+# The leader saves a snapshot every hour. Copy them off this machine, or set aws_storage in local.hcl.
+snapshot_agent {{{storage}}}
+"""
+
+
 def _server_config(datacenter: Datacenter) -> str:
     text = "\nserver = true\n"
     if datacenter.bootstrap_expect:
@@ -184,13 +204,16 @@ Wants=network-online.target
 After=network-online.target
 
 [Service]
-# The unit is active once the agent has joined the others, however long they take to appear
+# The unit is active once the agent serves requests. A large state may take long to load
 Type=notify
 TimeoutStartSec=infinity
 ExecStart={shlex.quote(program)} agent -config-dir {CONFIG_DIRECTORY}
+ExecReload={shlex.quote(program)} validate -quiet {CONFIG_DIRECTORY}
 # A minimal system has no /bin/kill
 ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
 Restart=on-failure
+# The status of an agent whose machine was replaced
+RestartPreventExitStatus={os.EX_CONFIG}
 RestartSec=2
 # Leaving the cluster takes 30 s at most
 TimeoutStopSec=45
@@ -211,22 +234,26 @@ Group={USER}
 {_SANDBOX}"""
 
 
-def gateway_drop_in(command: Sequence[str]) -> str:
-    """Returns the settings of the gateway's unit that depend on the machine."""
-    return f"[Service]\nExecStart=\nExecStart={shlex.join(command)}\n"
+def command_drop_in(command: Sequence[str]) -> str:
+    """Returns the settings that replace the command of a unit."""
+    return f"[Service]\nExecStart=\nExecStart={shlex.join(command).replace('$', '$$')}\n"
 
 
-def gateway_unit(program: str) -> str:
-    """Returns the gateway's systemd unit. `program` is the absolute path of the command."""
+def units(program: str) -> dict[str, str]:
+    """Returns all units by name. `program` is the absolute path of the command."""
+    return {
+        AGENT_UNIT: agent_unit(program),
+        GATEWAY_UNIT: _gateway_unit(program),
+        SIDECAR_UNIT: _sidecar_unit(program),
+        DNS_UNIT: _DNS_UNIT,
+    }
+
+
+def _gateway_unit(program: str) -> str:
     return f"""\
 [Unit]
 Description=proconsul mesh gateway
-# Envoy keeps passing calls on while the agent restarts, so this is not Requires.
-Wants={AGENT_UNIT}.service
-# It retries instead of waiting for the agent's unit, which is not active while the agent is alone.
-After=network-online.target
-StartLimitIntervalSec=0
-
+{_ENVOY_ORDER}
 [Service]
 # `proconsul setup` replaces this in a drop-in, with the addresses of the machine.
 ExecStart={shlex.quote(program)} connect envoy -gateway=mesh -register -expose-servers \\
@@ -243,3 +270,53 @@ SystemCallFilter=mincore
 User={GATEWAY_USER}
 {GATEWAY_ISOLATION}
 {_SANDBOX}"""
+
+
+def _sidecar_unit(program: str) -> str:
+    return f"""\
+[Unit]
+Description=proconsul sidecar of %i
+{_ENVOY_ORDER}
+[Service]
+# `proconsul services add` gives the agent's addresses in a drop-in.
+ExecStart={shlex.quote(program)} connect envoy -sidecar-for %i \\
+  -token-file - -admin-bind unix://${{RUNTIME_DIRECTORY}}/admin.sock
+Restart=always
+RestartSec=2
+
+# Each sidecar has a user of its own. Only that user can read its token and reach its admin interface.
+DynamicUser=yes
+User=sidecar-%i
+# systemd opens the file. Unlike LoadCredential, this also works in containers.
+StandardInput=file:{CONFIG_DIRECTORY}/{SERVICE_TOKEN_PREFIX}%i
+RuntimeDirectory=proconsul-sidecar-%i
+RuntimeDirectoryMode=0700
+CapabilityBoundingSet=
+SystemCallFilter=mincore
+{_SANDBOX}"""
+
+
+_DNS_UNIT = """\
+[Unit]
+Description=proconsul's domain in systemd-resolved
+After=systemd-resolved.service
+PartOf=systemd-resolved.service
+
+[Service]
+# systemd-resolved sends all names to its global servers. Only the server of a link can be limited to
+# one domain, and the link needs an address. `proconsul setup` sets SERVER and DOMAIN in a drop-in.
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=sh -c 'ip link add proconsul0 type dummy 2> /dev/null || ip link add proconsul0 type bridge'
+ExecStart=ip address add 169.254.86.1/32 scope global dev proconsul0
+ExecStart=ip link set proconsul0 multicast off up
+ExecStart=resolvectl default-route proconsul0 no
+ExecStart=resolvectl dnssec proconsul0 no
+ExecStart=resolvectl dnsovertls proconsul0 no
+ExecStart=resolvectl domain proconsul0 ~${DOMAIN}
+ExecStart=resolvectl dns proconsul0 ${SERVER}
+ExecStopPost=-ip link delete proconsul0
+
+[Install]
+WantedBy=multi-user.target systemd-resolved.service
+"""

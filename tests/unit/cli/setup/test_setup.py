@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.cli.setup.texts import gateway_unit
+from proconsul.cli.setup.texts import units
 from proconsul.config.load import load_config
 
 THREE = ["-server", "s1=10.0.0.1", "-server", "s2=10.0.0.2", "-server", "s3=10.0.0.3"]
@@ -126,7 +126,7 @@ def test_wrong_options_write_nothing(options: list[str], complaint: str, capsys:
 @pytest.mark.parametrize("name", ["proconsul", "proconsul-gateway"])
 def test_systemd_accepts_the_unit_and_finds_it_hardened(name: str) -> None:
     assert main(["setup", "-output", "dc1"]) == 0
-    Path("dc1/proconsul-gateway.service").write_text(gateway_unit("/bin/true"))
+    Path("dc1/proconsul-gateway.service").write_text(units("/bin/true")["proconsul-gateway"])
     (unit,) = Path().rglob(f"{name}.service")
     # Of the unit alone: other units of the machine are not our business
     checked = subprocess.run(

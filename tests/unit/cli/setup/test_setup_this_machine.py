@@ -21,6 +21,7 @@ from proconsul.cli.main import main
 from proconsul.cli.setup import credentials, host
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
+from proconsul.config.sockaddr_functions import expand
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.log.messages import MessageType
@@ -108,6 +109,42 @@ def test_other_options_do_not_replace_an_agent(options: list[str], capsys: Outpu
     assert set_up(*options) == 1
     assert "other options: -datacenter dc1 -node new -role server" in capsys.readouterr().err
     assert written() == before
+
+
+def test_a_repeated_run_keeps_what_was_declined_and_loses_no_edit(capsys: Output) -> None:
+    def has_snapshots() -> bool:
+        return load_config(["-config-dir", str(CONFIG)]).config.snapshot_agent.enabled
+
+    assert (set_up(), has_snapshots()) == (0, True)
+    assert (set_up("-snapshots=false"), main(["setup", "-dir", "here"]), has_snapshots()) == (
+        0,
+        0,
+        False,
+    )
+    with (CONFIG / "agent.hcl").open("a") as file:
+        file.write('log_level = "debug"\ndns_config { node_ttl = "1m" }\n')
+    before = written()
+    assert (set_up(), set_up("-snapshots")) == (0, 1)
+    assert "Your changes of dns_config.node_ttl, log_level" in capsys.readouterr().err
+    assert written() == before
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ("eth0=10.0.0.99 eth0=10.0.0.1", "10.0.0.1"),
+        ("ens3=10.0.0.1", "10.0.0.1"),
+        ("eth01=172.17.0.1 eth0=fd00::1 eth0=169.254.0.1 eth0=10.0.0.11", "10.0.0.11"),
+        ("docker0=172.17.0.1", ""),
+    ],
+)
+def test_the_address_is_kept_or_follows_its_interface(later: str, expected: str) -> None:
+    def interfaces(text: str) -> list[Interface]:
+        pairs = (word.split("=") for word in text.split())
+        return [Interface(name, ipaddress.ip_address(address), True, 24) for name, address in pairs]
+
+    template = host.following_template("10.0.0.1", interfaces("eth0=10.0.0.1"))
+    assert expand(template, partial(interfaces, later)) == expected
 
 
 @pytest.mark.parametrize("path", [CONFIG / "agent.hcl", DATA / "raft", DATA / "node-id"])

@@ -58,6 +58,8 @@ class Bootstrap:
     cluster: str
     agent: AgentAddress
     admin: tuple[str, int]
+    admin_socket: str = ""
+    """The path of a Unix socket, which replaces `admin`."""
     admin_access_log: str = ADMIN_ACCESS_LOG
     admin_logger: Mapping[str, Any] | None = None
     """A second logger of the admin server, in Envoy's JSON form."""
@@ -127,7 +129,12 @@ class Bootstrap:
             },
         }
         loggers = [log, self.admin_logger] if self.admin_logger else [log]
-        return {"access_log": loggers, "address": socket_address(*self.admin)}
+        return {"access_log": loggers, "address": self.admin_pipe or socket_address(*self.admin)}
+
+    @property
+    def admin_pipe(self) -> Mapping[str, Any] | None:
+        """The address of `admin_socket`, if there is one."""
+        return {"pipe": {"path": self.admin_socket}} if self.admin_socket else None
 
     def _ads_config(self) -> Mapping[str, Any]:
         # Envoy reconnects soon after the agent restarts. Its own limit would be 30 s.

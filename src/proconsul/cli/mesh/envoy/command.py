@@ -108,7 +108,11 @@ def command() -> Command:
             "How long the gateway's health check can fail before it is deregistered.",
             "6h",
         ),
-        string_flag("admin-bind", "The address:port of Envoy's admin server.", "localhost:19000"),
+        string_flag(
+            "admin-bind",
+            "The address:port of Envoy's admin server, or unix://PATH.",
+            "localhost:19000",
+        ),
         string_flag("admin-access-log-path", "Access log of the admin server.", ADMIN_ACCESS_LOG),
         bool_flag(
             "bootstrap",
@@ -148,7 +152,7 @@ def command() -> Command:
 def _run(parsed: Parsed) -> int:
     """Returns the exit status, unless Envoy has replaced the process."""
     try:
-        return _Envoy(parsed, connect(parsed)).run()
+        return _Envoy(parsed, connect(parsed, as_root=False)).run()
     except (CommandError, ProconsulError) as error:
         raise CommandError(f"==> {error}") from None
 
@@ -311,6 +315,7 @@ class _Envoy:
         if agent.tls and access.client_cert:
             files = access.client_cert, access.client_key or access.client_cert
             certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
+        admin, _, admin_socket = self._flags["admin-bind"].partition("unix://")
         return Bootstrap(
             proxy_id=self._proxy_id,
             cluster=destination or self._service or self._proxy_id,
@@ -318,7 +323,8 @@ class _Envoy:
             datacenter=service.get("Datacenter") or "",
             has_deprecated_tags=not self._flags["omit-deprecated-tags"],
             agent=agent,
-            admin=resolved(self._flags["admin-bind"], "-admin-bind"),
+            admin=("127.0.0.1", 0) if admin_socket else resolved(admin, "-admin-bind"),
+            admin_socket=admin_socket,
             admin_access_log=str(self._flags["admin-access-log-path"]) or ADMIN_ACCESS_LOG,
             admin_logger=_admin_logger(proxy.get("AccessLogs") or {}),
             token=access.token,

@@ -67,7 +67,8 @@ def configured(
     for name, port in ((ADMIN_CLUSTER, admin_port), (_BACKEND_CLUSTER, prometheus.backend_port)):
         is_needed = to_admin and (port or name == ADMIN_CLUSTER)
         if is_needed and all(cluster.get("name") != name for cluster in static["clusters"]):
-            cluster = {"name": name, "hosts": [socket_address(reachable_host(host), port)]}
+            pipe = bootstrap.admin_pipe if name == ADMIN_CLUSTER else None
+            cluster = {"name": name, "hosts": [pipe or socket_address(reachable_host(host), port)]}
             static["clusters"].append(translated_cluster(cluster))
     if listeners := _objects(settings, "envoy_extra_static_listeners_json") + to_admin:
         static["listeners"] = listeners

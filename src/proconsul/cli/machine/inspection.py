@@ -1,0 +1,340 @@
+"""Collects the rows of `status` from this machine's files, from systemd, and from its agent."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.client import ApiError, Query
+from proconsul.cli.machine import definition, service_tokens, sidecar
+from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
+from proconsul.cli.mesh.envoy.gateway_addresses import can_bind
+from proconsul.cli.reports import decode_report
+from proconsul.cli.setup import host, texts, units
+from proconsul.cli.setup.installed import Installed
+from proconsul.config.tls import tls_config
+from proconsul.domain.catalog.types import PASSING
+from proconsul.domain.enrolment.grants import SIDECAR_SUFFIX
+from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE, SERVER
+from proconsul.domain.federation.remedies import remedy_text
+from proconsul.domain.operator.scheduled_snapshots import parse_name
+from proconsul.federation.status.overview.server_rows import Overview
+from proconsul.federation.status.status_report import FederationStatus
+from proconsul.pki.certificates import facts_of
+from proconsul.util.errors import ProconsulError
+from proconsul.util.goduration import format_duration
+
+QUICK_S, REPORT_S = 3.0, 20.0
+OUTPUT_CHARS_MAX = 80
+RUNBOOKS = "docs/how-to/runbooks"
+ASK_A_SERVER = "run `proconsul status` on a server"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    subject: str
+    state: str
+    remedy: str = ""
+    """Empty if nothing is wrong."""
+
+
+class Inspection:
+    """Checks one machine and reports findings."""
+
+    def __init__(self, machine: Installed) -> None:
+        self._machine, self._config = machine, machine.config
+        self._roles = (
+            machine.stamp.roles if machine.stamp else (SERVER if machine.config.server else CLIENT,)
+        )
+        self._services = definition.read_all(machine.folder)
+        self._blocker = ""
+        """The remedy for a missing agent or leader. Requests are pointless until it is carried out."""
+
+    def findings(self) -> Iterator[Finding]:
+        """Yields the rows, causes before their consequences."""
+        parts: list[tuple[str, Callable[[], Iterator[Finding]]]] = [
+            ("Machine", self._identity),
+            ("Agent", self._agent),
+            ("Leader", self._leader),
+            ("Certificate", self._certificate),
+            ("Units", self._units),
+            *((f"Service {row.name}", partial(self._service, row)) for row in self._services),
+            ("Other services", self._other_services),
+            ("Links", self._links if self._config.server else self._links_of_client),
+            ("Snapshot", self._snapshot),
+        ]
+        for subject, inspect in parts:
+            try:
+                yield from inspect()
+            except ApiError as error:
+                yield Finding(
+                    subject,
+                    "not checked",
+                    self._blocker or f"{error}. {self._read_log(texts.AGENT_UNIT)}",
+                )
+
+    def _get(
+        self,
+        path: str,
+        query: Query | None = None,
+        kind: AgentTokenKind = AgentTokenKind.DNS,
+        timeout_s: float = QUICK_S,
+    ) -> Any:
+        if self._blocker:
+            raise ApiError(self._blocker)
+        return self._machine.agent(kind, timeout_s).get(path, query)
+
+    def _read_log(self, unit: str) -> str:
+        return f"See `journalctl -u {unit}`" if self._machine.has_units else "See its log"
+
+    def _restart(self, unit: str) -> str:
+        action = f"run `systemctl restart {unit}`" if self._machine.has_units else "start it"
+        return f"{action}. {self._read_log(unit)} if that does not help"
+
+    def _identity(self) -> Iterator[Finding]:
+        config, address = self._config, self._config.addresses.bind
+        state = (
+            f"{config.node_name} in {config.datacenter} at {config.addresses.advertise},"
+            f" {' and '.join(self._roles)}"
+        )
+        remedy = f"it no longer has the address {address}: run {self._machine.command('setup')}"
+        yield Finding("Machine", state, "" if can_bind(address) else remedy)
+
+    def _agent(self) -> Iterator[Finding]:
+        try:
+            member = self._get("/v1/agent/self", kind=AgentTokenKind.AGENT_MASTER)["Member"]
+        except ApiError as error:
+            if error.status:  # it has no recovery token
+                yield Finding("Agent", "running")
+                return
+            self._blocker = self._restart(texts.AGENT_UNIT)
+            state = units.state(texts.AGENT_UNIT) if self._machine.has_units else ""
+            yield Finding(
+                "Agent",
+                "does not respond" + (state and f", and its unit is {state}"),
+                self._blocker,
+            )
+            return
+        if member["Addr"] == self._config.addresses.advertise:
+            yield Finding("Agent", f"running, version {member['Tags'].get('proconsul')}")
+        else:
+            yield Finding(
+                "Agent",
+                f"running at the old address {member['Addr']}",
+                f"run {self._machine.command('setup')}",
+            )
+
+    def _leader(self) -> Iterator[Finding]:
+        try:
+            if leader := self._get("/v1/status/leader"):
+                yield Finding("Leader", leader)
+                return
+            state, remedy = "none", f"start the other servers, or follow {RUNBOOKS}/lost-quorum.md"
+        except ApiError as error:
+            if self._blocker:
+                raise
+            state = "no server responds"
+            remedy = (
+                f"{error.body or error}. Check that the servers run, and that `proconsul"
+                " machines list` there shows this"
+                " machine as active. If all have new addresses, run"
+                f" {self._machine.command('setup -via ADDRESS')}"
+            )
+        self._blocker = remedy
+        yield Finding("Leader", state, remedy)
+
+    def _certificate(self) -> Iterator[Finding]:
+        remedy, path = (
+            f"follow {RUNBOOKS}/expired-certificates.md",
+            tls_config(self._config).cert_file,
+        )
+        try:
+            with host.as_owner(self._machine.directory):
+                validity = facts_of(Path(path).read_text(encoding="ascii")).validity
+        except (OSError, ValueError, ProconsulError):
+            yield Finding("Certificate", f"{path} cannot be read", remedy)
+            return
+        fault, until = (
+            validity.fault(time.time()),
+            time.strftime("%F %R UTC", time.gmtime(validity.ends_s)),
+        )
+        yield Finding(
+            "Certificate",
+            fault or f"valid until {until}",
+            fault and f"check the clock, and {remedy}",
+        )
+
+    def _units(self) -> Iterator[Finding]:
+        if not self._machine.has_units:
+            return
+        wanted = {"Host DNS": texts.DNS_UNIT} if units.drop_in(texts.DNS_UNIT).exists() else {}
+        wanted |= {"Gateway": texts.GATEWAY_UNIT} if GATEWAY in self._roles else {}
+        wanted |= {f"Sidecar {row.name}": sidecar.unit_of(row.name) for row in self._services}
+        for subject, unit in wanted.items():
+            state = units.state(unit)
+            yield Finding(
+                subject, f"{unit} is {state}", "" if state == "active" else self._restart(unit)
+            )
+
+    def _failure(self, service_id: str) -> str:
+        """Returns the output of a local check of the service that does not pass, or ""."""
+        for row in self._get("/v1/agent/checks").values():
+            if (
+                row["ServiceID"] == service_id
+                and row["Status"] != PASSING
+                and row["Type"] != "alias"
+            ):
+                return f"{row['Status']}: {row['Output'][:OUTPUT_CHARS_MAX] or 'no result yet'}"
+        return ""
+
+    def _service(self, service: Definition) -> Iterator[Finding]:
+        name, address = service.name, f"{LOOPBACK}:{service.port}"
+        subject, repair = f"Service {name}", f"run {self._machine.command(f'services add {name}')}"
+        if name not in self._get("/v1/agent/services"):
+            yield Finding(subject, "not registered", repair)
+        elif not service_tokens.works(self._machine, service.token):
+            yield Finding(
+                subject,
+                "its token is not valid, so its sidecar gets no updates",
+                f"{repair}, or remove the service",
+            )
+        elif failure := self._failure(name + SIDECAR_SUFFIX):
+            yield Finding(
+                subject, f"its sidecar is {failure}", self._restart(sidecar.unit_of(name))
+            )
+        elif failure := self._failure(name):
+            yield Finding(
+                subject, failure, f"start or repair the application at {address}, or correct -check"
+            )
+        else:
+            yield Finding(subject, f"healthy at {address}", definition.exposure(service))
+        for upstream in service.upstreams:
+            yield self._upstream(name, upstream)
+
+    def _upstream(self, source: str, upstream: Upstream) -> Finding:
+        name, subject, address = (
+            upstream.name,
+            f"{source} -> {upstream.label}",
+            f"{LOOPBACK}:{upstream.port}",
+        )
+        chain = self._get(f"/v1/discovery-chain/{name}", {"compile-dc": upstream.datacenter})[
+            "Chain"
+        ]
+        if not any(map(self._has_instances, chain["Targets"].values())):
+            return Finding(
+                subject,
+                f"{address}, but no healthy instance is known",
+                f"add or repair {name}, or correct -upstream",
+            )
+        if self._get("/v1/connect/intentions/check", {"source": source, "destination": name})[
+            "Allowed"
+        ]:
+            return Finding(subject, address)
+        if chain["Protocol"] != "tcp":
+            return Finding(subject, f"{address}, but intentions deny some or all requests")
+        remedy = (
+            f"run `proconsul intention create -replace {source} {name}` with a management"
+            " token, or drop the upstream"
+        )
+        return Finding(subject, f"{address}, but its calls are denied", remedy)
+
+    def _has_instances(self, target: Any) -> bool:
+        with suppress(ApiError):
+            return bool(
+                self._get(
+                    f"/v1/health/connect/{target['Service']}",
+                    {"dc": target["Datacenter"], "passing": ""},
+                )
+            )
+        return False
+
+    def _other_services(self) -> Iterator[Finding]:
+        if self._blocker:
+            return
+        added = {row.name + suffix for row in self._services for suffix in ("", SIDECAR_SUFFIX)}
+        others = sorted(self._get("/v1/agent/services").keys() - added)
+        if GATEWAY in self._roles and GATEWAY_SERVICE not in others:
+            yield Finding("Gateway", "not registered", self._restart(texts.GATEWAY_UNIT))
+        for name in others:
+            failure = self._failure(name)
+            remedy = (
+                self._restart(texts.GATEWAY_UNIT)
+                if name == GATEWAY_SERVICE
+                else "repair or deregister it"
+            )
+            yield Finding(f"Service {name}", failure or "healthy", failure and remedy)
+
+    def _links(self) -> Iterator[Finding]:
+        document = self._get(
+            "/v1/internal/federation-status", None, AgentTokenKind.AGENT_MASTER, REPORT_S
+        )
+        report = decode_report(document, FederationStatus)
+        remedy = ". ".join(
+            [
+                *map(remedy_text, report.remedies[:1]),
+                "For details, run `proconsul federation status -token-file"
+                f" {self._machine.folder}/tokens/recovery`",
+            ]
+        )
+        causes = []
+        for row in report.datacenters:
+            reason = next(
+                (part.reason for part in (row, *row.problems, *row.findings) if part.cause), ""
+            )
+            causes.append(reason)
+            if reason or not row.local:
+                subject = (
+                    f"Datacenter {row.datacenter}"
+                    if row.local or (row.findings and row.reachable)
+                    else f"Link to {row.datacenter}"
+                )
+                yield Finding(
+                    subject, reason or f"works, {row.round_trip_ms or 0:.0f} ms", reason and remedy
+                )
+        if not (report.healthy or any(causes)):
+            yield Finding("Replication", "not in sync with the primary", remedy)
+
+    def _links_of_client(self) -> Iterator[Finding]:
+        for name in sorted(set(self._get("/v1/catalog/datacenters")) - {self._config.datacenter}):
+            try:
+                has_leader = bool(self._get("/v1/status/leader", {"dc": name}))
+            except ApiError:
+                has_leader = False
+            state = "works" if has_leader else "its leader does not respond"
+            yield Finding(f"Link to {name}", state, "" if has_leader else ASK_A_SERVER)
+
+    def _snapshot(self) -> Iterator[Finding]:
+        schedule = self._config.snapshot_agent
+        if not schedule.enabled:
+            yield Finding(
+                "Snapshot", "none is scheduled" if self._config.server else "see a server"
+            )
+        elif self._blocker and schedule.path:
+            names = filter(None, (parse_name(path.name) for path in Path(schedule.path).glob("*")))
+            last = max(names, default=None)
+            yield Finding(
+                "Snapshot", f"{schedule.path}/{last.file}" if last else "none on this machine"
+            )
+        else:
+            document = self._get(
+                "/v1/internal/federation/servers", None, AgentTokenKind.REPLICATION, REPORT_S
+            )
+            yield _last_snapshot(decode_report(document, Overview))
+
+
+def _last_snapshot(overview: Overview) -> Finding:
+    advice = " ".join(
+        f"{row.reason} {row.remedy}"
+        for row in overview.advice
+        if row.cause.startswith("snapshots-")
+    )
+    if not ((report := overview.snapshots) and report.last):
+        return Finding("Snapshot", "none yet", advice or "see `proconsul snapshot status`")
+    age = format_duration(report.age_seconds or 0)
+    return Finding("Snapshot", f"{age} ago, in {report.location} on {report.last.node}", advice)

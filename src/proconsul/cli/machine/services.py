@@ -1,0 +1,283 @@
+"""`services add` and `services remove`: an application's token, registration and sidecar (ADR 41)."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.client import ApiError
+from proconsul.cli.command import command, out
+from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.machine import definition, service_tokens, sidecar
+from proconsul.cli.machine.definition import LOOPBACK, Definition, Upstream
+from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
+from proconsul.cli.mesh.envoy.bootstrap import find_envoy
+from proconsul.cli.reports import only_argument
+from proconsul.cli.setup import host, units
+from proconsul.cli.setup.installed import Installed
+from proconsul.config.goflags import (
+    Parsed,
+    bool_flag,
+    duration_flag,
+    string_flag,
+    strings_flag,
+    uint_flag,
+)
+from proconsul.domain.catalog.types import PASSING
+from proconsul.domain.enrolment.grants import SIDECAR_SUFFIX, name_problem
+from proconsul.runtime import atomic_file
+from proconsul.runtime.listeners import listeners
+
+POLL_S = 0.2
+REPLICATION_S = 30.0
+
+
+@command(
+    uint_flag("port", "The port at which the application listens on 127.0.0.1."),
+    string_flag("check", "The path of an HTTP check, such as /health. Default: a TCP check."),
+    strings_flag(
+        "upstream",
+        "A service that it calls, as NAME, NAME.DATACENTER, or either with :PORT. May be repeated.",
+    ),
+    bool_flag("dry-run", "Print the files, and change nothing."),
+    duration_flag("wait", "How long to wait until the service works. 0 does not wait.", 60.0),
+    DIR_FLAG,
+    usage="NAME [options]",
+)
+def add(parsed: Parsed) -> None:
+    """Puts an application of this machine into the mesh, also after reboots. It gets a
+    token, registers the service with a check, starts its sidecar, and prints the
+    addresses at which the application reaches its upstreams. Run it as root. The
+    machine needs the name from its invitation or from "proconsul machines grant".
+
+    $ proconsul services add -port 8080 -check /health api
+    $ proconsul services add -port 3000 -upstream api -upstream db.dc2:5432 web
+
+    Repeat it with all options to change the service, or with none to repair it:
+
+    $ proconsul services add web
+    """
+    name = _name(parsed)
+    with machine_errors(f"Error adding {name}"):
+        machine = _enrolled(parsed)
+        with host.locked(machine.folder):
+            service = _plan(machine, name, parsed)
+            if parsed["dry-run"]:
+                for path, text in _preview(machine, service).items():
+                    out(f"# {path}\n{text}")
+                return
+            _install(machine, service)
+        if not machine.has_units:
+            out(f"==> Registered {name}. Run its sidecar, and keep it running:\n")
+            out(f"    {shlex.join(sidecar.command(machine, service))}\n")
+        elif parsed["wait"] > 0:
+            _wait_until_ready(machine, service, parsed["wait"])
+    _describe(service)
+
+
+@command(DIR_FLAG, usage="NAME [options]")
+def remove(parsed: Parsed) -> None:
+    """Deregisters a service that "proconsul services add" has added, stops its sidecar,
+    and deletes its files and its token. The machine keeps its grant. Run it as root.
+
+    $ proconsul services remove web
+    """
+    name = _name(parsed)
+    with machine_errors(f"Error removing {name}"):
+        machine = _enrolled(parsed)
+        path, token_path = (
+            definition.path_of(machine.folder, name),
+            sidecar.token_path(machine, name),
+        )
+        with host.locked(machine.folder):
+            if not ((service := definition.read(path)) or token_path.exists()):
+                raise CommandError(
+                    f"{name} was not added to this machine: see {machine.command('status')}"
+                )
+            machine.agent(AgentTokenKind.AGENT_MASTER).get(
+                "/v1/agent/self"
+            )  # it must run to deregister
+            if service:
+                path.unlink()
+            try:
+                _reload(machine)
+            finally:
+                if machine.directory is None:
+                    units.remove(sidecar.unit_of(name))
+            # This file goes last, so that a repeated command still knows the token.
+            service_tokens.retire(
+                machine, {host.read(token_path).strip(), service.token if service else ""}
+            )
+            token_path.unlink(missing_ok=True)
+    out(f"==> Removed {name}" + ("" if machine.has_units else ". Stop its sidecar"))
+
+
+def _name(parsed: Parsed) -> str:
+    name = only_argument(parsed, "service")
+    if problem := name_problem(name):
+        raise UsageError(f'The name "{name}" {problem}')
+    return name
+
+
+def _enrolled(parsed: Parsed) -> Installed:
+    machine = Installed.load(directory_of(parsed))
+    if not machine.config.agent_ca.enabled:
+        raise CommandError(
+            "Only a machine with the managed CA can prove its identity: see docs/how-to/manual-setup.md"
+        )
+    if not machine.config.addresses.grpc:
+        raise CommandError(f"Sidecars need ports.grpc, which a file in {machine.folder} disables")
+    return machine
+
+
+def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
+    path = definition.path_of(machine.folder, name)
+    old = definition.read(path)
+    if path.exists() and not (old and json.loads(old.encode()) == json.loads(host.read(path))):
+        raise CommandError(
+            f"{path} was written or edited by hand, and would be replaced: first move it away"
+        )
+    if old and not parsed.given.keys() & {"port", "check", "upstream"}:
+        return old
+    wanted = _from_flags(name, parsed)
+    ports = machine.config.ports
+    if wanted.port in (ports.http, ports.grpc, ports.server):
+        raise CommandError(
+            f"The port {wanted.port} is the agent's own: give that of the application"
+        )
+    for row in (row for row in wanted.upstreams if row.datacenter):
+        if row.datacenter not in machine.agent(AgentTokenKind.DNS).get("/v1/catalog/datacenters"):
+            out(f"==> Warning: there is no datacenter {row.datacenter} yet")
+    others = machine.agent(AgentTokenKind.DNS).get("/v1/agent/services")
+    own = [others.pop(service_id, None) for service_id in (name, name + SIDECAR_SUFFIX)]
+    if any(own) and not (old or sidecar.token_path(machine, name).exists()):
+        raise CommandError(
+            f"This agent has a service {name} that was registered in another way: first deregister it"
+        )
+    first, last = ports.sidecar_range
+    service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
+    return replace(service, token=old.token if old else "")
+
+
+def _from_flags(name: str, parsed: Parsed) -> Definition:
+    if not 0 < parsed["port"] < 1 << 16:
+        raise UsageError("Give the application's port with -port, from 1 to 65535")
+    if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
+        raise UsageError("-check must be a path without spaces, such as /health")
+    upstreams = tuple(
+        Upstream.parse(text) for value in parsed["upstream"] for text in value.split(",")
+    )
+    if len({row.label for row in upstreams}) < len(upstreams):
+        raise UsageError("Give each -upstream only once")
+    return Definition(name, parsed["port"], parsed["check"], upstreams)
+
+
+def _preview(machine: Installed, service: Definition) -> dict[Path, str]:
+    name, secret = service.name, "<the service's token>"
+    files = {
+        definition.path_of(machine.folder, name): replace(service, token=secret).encode(),
+        sidecar.token_path(machine, name): secret + "\n",
+    }
+    if machine.has_units:
+        files[units.drop_in(sidecar.unit_of(name))] = sidecar.drop_in(machine, name)
+    return files
+
+
+def _install(machine: Installed, service: Definition) -> None:
+    name, unit = service.name, sidecar.unit_of(service.name)
+    if machine.has_units:
+        find_envoy()
+    token_path = sidecar.token_path(machine, name)
+    earlier = host.read(token_path).strip()
+    token = service_tokens.obtain(machine, name, earlier or service.token)
+    if token != earlier:
+        if machine.has_units:
+            units.stop(unit)
+        atomic_file.write(token_path, token + "\n")
+    # Wait for replication, because the agent caches failed token lookups.
+    if not _until(partial(service_tokens.works, machine, token), REPLICATION_S):
+        raise ApiError(f"{machine.config.datacenter} has not copied the token from the primary")
+    _register(machine, replace(service, token=token))
+    if machine.has_units:
+        units.install(unit, sidecar.drop_in(machine, name))
+        units.start(unit)
+
+
+def _register(machine: Installed, service: Definition) -> None:
+    """Writes the definition and reloads. Rolls back a rejected file, which would prevent the next start."""
+    path, mode = (
+        definition.path_of(machine.folder, service.name),
+        0o600 if machine.directory else 0o640,
+    )
+    before = host.read(path)
+    atomic_file.write(path, service.encode(), mode)
+    try:
+        _reload(machine)
+    except ApiError:
+        if before:
+            atomic_file.write(path, before, mode)
+        else:
+            path.unlink()
+        raise
+
+
+def _reload(machine: Installed) -> None:
+    machine.agent(AgentTokenKind.AGENT_MASTER).put("/v1/agent/reload")
+
+
+def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
+    deadline = time.monotonic() + timeout_s
+    while not (is_met := condition()) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    return is_met
+
+
+def _wait_until_ready(machine: Installed, service: Definition, timeout_s: float) -> None:
+    if not _until(lambda: not _problem(machine, service), timeout_s):
+        _describe(service)
+        raise CommandError(
+            f"{service.name} is added and keeps trying, but does not work after {timeout_s:g} s:"
+            f" {_problem(machine, service)}\nSee `proconsul status`"
+        )
+    out(f"==> {service.name} is in the mesh, with the sidecar {sidecar.unit_of(service.name)}")
+
+
+def _problem(machine: Installed, service: Definition) -> str:
+    """Returns why the service is not ready, or "". The application itself may start later."""
+    if not all(map(listeners, (service.sidecar_port, *(row.port for row in service.upstreams)))):
+        return "its sidecar does not listen"
+    ids = {service.name, service.name + SIDECAR_SUFFIX}
+    listed = machine.agent(AgentTokenKind.DNS).get(f"/v1/health/node/{machine.config.node_name}")
+    checks = [row for row in listed if row["ServiceID"] in ids]
+    if {row["ServiceID"] for row in checks} != ids:
+        return "the catalog does not have it"
+    failing = (
+        f"the check {row['CheckID']} is {row['Status']}"
+        for row in checks
+        if row["Status"] != PASSING
+    )
+    return next(failing, "") if listeners(service.port) else ""
+
+
+def _describe(service: Definition) -> None:
+    name, address = service.name, f"{LOOPBACK}:{service.port}"
+    for row in service.upstreams:
+        out(
+            f"==> {name} reaches {row.label} at {LOOPBACK}:{row.port}, after `proconsul"
+            f" intention create {name} {row.name}`"
+        )
+    if not service.upstreams:
+        out(f"==> Other services reach it with `proconsul services add ... -upstream {name}`")
+    if not listeners(service.port):
+        out(
+            f"==> Warning: nothing listens at {address} yet. {name} gets calls once you start it there"
+        )
+    if warning := definition.exposure(service):
+        out(f"==> Warning: {warning}")

@@ -1,0 +1,34 @@
+"""The flag and the errors that these commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from proconsul.cli.client import ApiError
+from proconsul.cli.errors import CommandError, os_reason
+from proconsul.config.goflags import Parsed, string_flag
+from proconsul.util.errors import ProconsulError
+
+DIR_FLAG = string_flag("dir", "The directory of a machine that was set up with -dir.")
+
+
+def directory_of(parsed: Parsed) -> Path | None:
+    """Returns the value of `DIR_FLAG`, or None for the service of the system."""
+    return Path(parsed["dir"]).absolute() if parsed["dir"] else None
+
+
+@contextmanager
+def machine_errors(prefix: str) -> Iterator[None]:
+    """Turns the errors of the agent and of its files into `CommandError`."""
+    try:
+        yield
+    except ApiError as error:
+        raise CommandError(
+            f"{prefix}: {error}\nSee `proconsul status`, and repeat the command"
+        ) from None
+    except ProconsulError as error:
+        raise CommandError(f"{prefix}: {error}") from None
+    except OSError as error:
+        raise CommandError(f"{prefix}: {error.filename}: {os_reason(error)}") from None
