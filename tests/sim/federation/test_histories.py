@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.histories.generator import WEIGHTS, History, generate
+from tests.support.histories.generator import LATER_WEIGHTS, WEIGHTS, History, generate
 from tests.support.histories.runner import play
 
-SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951)
-"""They take two minutes. Each of them has found a fault."""
+SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 1040)
+"""They take two minutes. All but the last have found a fault."""
 SHRUNK = {
+    "a datacenter's first server is enrolled while the primary's clock is ahead": (
+        "0 single single; remove dc2 +1; jump a1 100 +0; invite b5 server +5"
+    ),
     "a removed datacenter vouches for a retired root": (
         "0 single single single; remove dc3 +1; rotate +15; lose_disk dc1 0 +1"
     ),
@@ -29,7 +32,7 @@ def test_the_federation_is_whole_again_after_a_random_history(seed: int) -> None
 
 def test_these_histories_have_every_kind_of_step() -> None:
     kinds = {step.split()[0] for seed in SEEDS for step in generate(seed).steps}
-    assert kinds == {*WEIGHTS, "repair"}
+    assert kinds == {*WEIGHTS, *LATER_WEIGHTS, "repair"}
 
 
 def test_the_text_in_a_report_repeats_the_history() -> None:

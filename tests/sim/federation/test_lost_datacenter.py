@@ -278,10 +278,9 @@ def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
         federation.machine("dc1", "c1", "client"),
         federation.invite("dc1", "-role client"),
     )
-    assert "into retry_join" in c1.set_up(f"-join {invitation}").output
+    assert "setup -via ADDRESS" in c1.set_up(f"-join {invitation}").output
 
-    (c1.config / "local.hcl").write_text(f'retry_join = ["{s1.address}"]')
-    c1.restart()
+    assert c1.converge(f"-via {s1.address}")
     federation.until(c1.is_ready)
 
 

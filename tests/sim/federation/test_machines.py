@@ -41,7 +41,7 @@ def test_a_revoked_gateway_loses_its_tokens_and_its_traffic_and_no_restore_undoe
 
     report = c1.run("machines revoke dc2/gw2")
     assert "Confirmed by dc1, dc2." in report
-    assert "proconsul keyring -install" in report
+    assert "proconsul keyring -rotate" in report
     assert "All global tokens" not in report
     assert not thief.valid_tokens(s1) + thief.valid_tokens(t1)
     federation.sleep(3)

@@ -23,6 +23,9 @@ WEIGHTS = {
     "snapshot": 2, "restore": 4, "power_off": 2, "lose_state": 2, "lose_disk": 2, "fill_disk": 2,
     "cut": 2, "move_gateway": 2, "move": 1, "jump": 2,
 }  # fmt: skip
+LATER_WEIGHTS = {"change_roles": 4, "replace": 4, "withdraw": 2, "rotate_gossip": 2}
+LATER_SEEDS = 1000
+"""From this seed on, histories also have those steps, and use `services add`."""
 FAULTS = ("force", "power_off", "lose_state", "lose_disk", "fill_disk", "cut", "jump")
 PAUSES_S = (0, 1, 1, 5, 5, 5, 15, 40)
 JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
@@ -59,10 +62,11 @@ def datacenter_of(machine: str) -> str:
 def generate(seed: int, length: int = 12) -> History:
     rng = random.Random(seed)
     shapes = tuple(rng.choices(list(SHAPES), (3, 3, 3, 2, 1), k=rng.choice((2, 2, 3))))
+    weights = WEIGHTS | (LATER_WEIGHTS if seed >= LATER_SEEDS else {})
     generator = _Generator(rng, History(seed, shapes, ()).layout())
     steps: list[str] = []
     while len(steps) < length:
-        if step := generator.step():
+        if step := generator.step(weights):
             steps.append(f"{step} +{rng.choice(PAUSES_S)}")
     return History(seed, shapes, tuple(steps))
 
@@ -75,12 +79,12 @@ class _Generator:
         self._machines = {name: list(machines) for name, machines in layout.items()}
         self._serial = max(map(len, SHAPES.values()))
 
-    def step(self) -> str:
+    def step(self, weights: dict[str, int]) -> str:
         """Returns "" if the chosen kind of step is not possible."""
         if self._rng.random() < 0.2 * self._faults:
             self._faults = 0
             return "repair"
-        (kind,) = self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()))
+        (kind,) = self._rng.choices(list(weights), list(weights.values()))
         if (arguments := self._arguments(kind)) is None:
             return ""
         self._faults += kind in FAULTS
@@ -96,6 +100,8 @@ class _Generator:
         match kind:
             case "invite":
                 return self._new_machine(), choice(("server", "gateway", "client"))
+            case "change_roles":
+                return machine, choice(("server", "gateway", "client", "server,gateway"))
             case "promote" | "force":
                 self._primary = datacenter
                 return (datacenter, choice(("off", "cut"))) if kind == "force" else (datacenter,)
@@ -105,7 +111,7 @@ class _Generator:
                 others = [name for key, own in self._machines.items() for name in (key, *own)]
                 return target, choice([name for name in others if name != target])
         return {
-            **dict.fromkeys(("revoke", "move", "fill_disk"), (machine,)),
+            **dict.fromkeys(("revoke", "move", "fill_disk", "replace", "withdraw"), (machine,)),
             **dict.fromkeys(("remove", "snapshot", "move_gateway"), (datacenter,)),
             **dict.fromkeys(("lose_state", "lose_disk"), (target, age)),
             "restore": (datacenter, age),

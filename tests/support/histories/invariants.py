@@ -78,6 +78,7 @@ def keys_stay_out(expulsion: Expulsion, servers: Iterable[Machine]) -> None:
 def calls_stay_out(ledger: Ledger, expulsion: Expulsion, datacenters: Iterable[str]) -> None:
     """Sidecars know only the names of datacenters, so this ends when the name is invited again."""
     called = [ledger.services[name][1] for name in datacenters if name in ledger.services]
+    called = [api for api in called if api.machine in ledger.machines]  # others get no updates
     if expulsion.datacenter not in ledger.datacenters:
         for web, api in product(expulsion.callers, called):
             if web.calls(api):  # A sidecar whose token a restore has deleted gets no updates.
@@ -92,6 +93,13 @@ def expelled_stay_out(ledger: Ledger) -> None:
         for thief, machine in product(expulsion.thieves, ledger.machines):
             valid = thief.valid_tokens(machine)
             assert not valid, f"{machine} accepts the tokens {valid} of the expelled {thief.victim}"
+
+
+def withdrawals_hold(ledger: Ledger) -> None:
+    for (service, witnesses), machine in product(ledger.withdrawn.items(), ledger.machines):
+        assert not (witnesses and service.is_accepted_by(machine)), (
+            f"{machine} accepts the withdrawn {service.label}"
+        )
 
 
 def status_is_green(ledger: Ledger) -> None:

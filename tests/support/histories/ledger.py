@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
-from tests.support.simulation.services import Service
+from tests.support.simulation.services import AddedService, Service
 from tests.support.simulation.thief import Thief
 
 
@@ -58,6 +58,12 @@ class Ledger:
         self.expulsions: list[Expulsion] = []
         self.services: dict[str, tuple[Service, Service]] = {}
         """The caller "web" and the called "api" of each datacenter."""
+        self.withdrawn: dict[AddedService, set[Machine]] = {}
+        """Services whose name was withdrawn, with the servers that must know of it."""
+        self.changing: dict[Machine, str] = {}
+        """The new roles of machines whose change has an unknown outcome."""
+        self.starting_empty: set[Machine] = set()
+        """The successors of only servers, until they are enrolled."""
         self._serials = count(1)
 
     @property
@@ -104,3 +110,5 @@ class Ledger:
         """Notes that a server's copy of the membership record is gone."""
         for expulsion in self.expulsions:
             expulsion.witnesses.discard(server)
+        for witnesses in self.withdrawn.values():
+            witnesses.discard(server)

@@ -23,7 +23,8 @@ UNCONFIRMED = 2
 
 
 class Operator:
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Ledger, service: type[Service]) -> None:
+        self._service = service
         self._ledger, self._federation = ledger, ledger.federation
         self._serials = count(1)
         self._rebuilt: set[str] = set()
@@ -31,6 +32,8 @@ class Operator:
         """The datacenters that were last set up from a snapshot from before a rotation."""
         self._to_invite: set[str] = set()
         """Those of them that the others refuse, and that have no later snapshot."""
+        self._astray: set[Machine] = set()
+        """The machines of datacenters that have started empty, until they get the new server's address."""
         self.has_moved = False
         """True once a gateway has a new address, which snapshots may lack."""
         self.remedies: list[str] = []
@@ -73,7 +76,22 @@ class Operator:
             machine.stop("agent", "gateway")
             self._federation.sleep(30)
         result = self._federation.enrol_again(machine, f"-join {invitation}")
+        if "add -start-empty" in result.output and machine in self._ledger.starting_empty:
+            result = machine.set_up(f"-join {invitation} -start-empty")
+            self._astray.update(self._federation.of(machine.datacenter) if result else ())
         assert result, result.output
+        self._ledger.starting_empty.discard(machine)
+
+    def change_roles(self, machine: Machine, roles: str) -> None:
+        """A repair repeats the command, unless it was refused."""
+        invitation = self._federation.invite(machine.datacenter, f"-role {roles}")
+        self._ledger.changing[machine] = roles
+        result = machine.change_roles(roles, f"-join {invitation}")
+        if result or "enrolment refused" in result.output:
+            del self._ledger.changing[machine]
+        assert result, result.output
+        if not machine.is_server:
+            self._ledger.forget_copy(machine)
 
     def end_faults(self) -> None:
         """Expelled machines get their power back, too."""
@@ -103,7 +121,18 @@ class Operator:
             for machine in federation.of(datacenter):
                 if not machine.units and datacenter not in ledger.lost:
                     yield partial(self.enrol, machine)
+        for machine in ledger.machines:
+            if machine in self._astray and machine.units and not machine.is_server:
+                yield partial(self._point_to_server, machine)
+        for machine, roles in list(ledger.changing.items()):
+            if machine in ledger.machines and machine.units:
+                yield partial(self.change_roles, machine, roles)
         yield self.finish_expulsions
+
+    def _point_to_server(self, machine: Machine) -> None:
+        result = machine.converge(f"-via {self._federation.server(machine.datacenter).address}")
+        assert result, result.output
+        self._astray.remove(machine)
 
     def recover(self, datacenter: str) -> None:
         """Follows docs/how-to/runbooks/lost-datacenter.md, up to the invitations of the other machines."""
@@ -153,10 +182,11 @@ class Operator:
                 machine = self._federation.of(datacenter)[-1]
                 upstreams = [f"api.{name}" for name in ledger.snapshots]
                 ledger.services[datacenter] = (
-                    Service(machine, "web", upstreams),
-                    Service(machine, "api"),
+                    self._service(machine, "web", upstreams),
+                    self._service(machine, "api"),
                 )
             for service in services or ():
+                service.listen()
                 known = self._federation.server().http(
                     "GET", "/v1/acl/token/self", token=service.token
                 )
@@ -166,6 +196,11 @@ class Operator:
                         f"{service.label} has lost its token"
                     )
                     service.deploy()
+
+    def remove_withdrawn(self) -> None:
+        for service in self._ledger.withdrawn:
+            if service.machine in self._ledger.machines and service.name in service.machine.units:
+                service.remove()
 
     def enrol_unlisted(self) -> None:
         """After a lost datacenter, the runbook says to check that the list has the expected machines."""
@@ -222,6 +257,7 @@ class Operator:
             case "restore-anew":
                 self._start_anew(machine.datacenter)
             case "set-primary-gateways" if machine.datacenter != self._federation.primary:
+                assert machine.units, "an earlier step has erased it"
                 primary = self._federation.of(self._federation.primary)
                 listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)
                 (machine.config / "local.hcl").write_text(

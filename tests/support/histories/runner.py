@@ -8,11 +8,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from tests.support.histories import invariants
-from tests.support.histories.generator import FAULTS, History
+from tests.support.histories.generator import FAULTS, LATER_SEEDS, History
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
+from tests.support.simulation.services import AddedService, Service
 
 log = logging.getLogger("proconsul.simulation")
 
@@ -69,7 +70,9 @@ def _problem(check: Callable[..., object], *arguments: object) -> str:
 class _Run:
     def __init__(self, federation: Federation, outcome: Outcome) -> None:
         self._federation, self._outcome, self._ledger = federation, outcome, Ledger(federation)
-        self._operator = Operator(self._ledger)
+        self._operator = Operator(
+            self._ledger, AddedService if outcome.history.seed >= LATER_SEEDS else Service
+        )
         self._steps = Steps(self._ledger, self._operator)
         self._has_faults = False
         outcome.remedies = self._operator.remedies
@@ -166,6 +169,8 @@ class _Run:
         invariants.machines_work(ledger)
         invariants.rotation_ends(ledger)
         invariants.writes_survive(ledger)
+        invariants.withdrawals_hold(ledger)
+        self._operator.remove_withdrawn()
         self._operator.deploy_services()
         invariants.calls_follow_intentions(ledger)
         invariants.expelled_stay_out(ledger)

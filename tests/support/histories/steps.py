@@ -9,6 +9,7 @@ from tests.support.histories.generator import datacenter_of
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.histories.operator import Operator
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
 
 
@@ -61,6 +62,47 @@ class Steps:
             expulsion := Expulsion(command, datacenter, thieves, callers)
         )
         self._operator.expel(expulsion)
+
+    def change_roles(self, name: str, roles: str) -> None:
+        (machine,) = self._select(name)
+        assert machine.running, "it is off"
+        assert ",".join(machine.roles) != roles, "it has these roles"
+        self._operator.change_roles(machine, roles)
+
+    def replace(self, name: str) -> None:
+        """A machine dies, and one with another address gets its name. The old one returns at the repair."""
+        (old,), ledger, federation = self._select(name), self._ledger, self._federation
+        datacenter = old.datacenter
+        assert old.units, "it has no key"
+        assert datacenter not in ledger.lost, "its datacenter is lost"
+        is_only = federation.servers(datacenter) == [old] and datacenter not in ledger.primaries
+        assert is_only or not old.is_server or self._operator.can_spare(old), "its vote is needed"
+        old.power_off()
+        ledger.forget_copy(old)
+        new = federation.machine(datacenter, name, ",".join(old.roles))
+        if is_only:
+            ledger.keys[datacenter] = set()
+            ledger.starting_empty.add(new)
+        federation.sleep(20)
+        try:
+            self._operator.enrol(new)
+        except AssertionError:
+            old.lose_disk()  # A repair enrols the new one, which the old one's return would prevent.
+            raise
+
+    def withdraw(self, name: str) -> None:
+        """Adds a service, saves a snapshot that has its token, and withdraws its name."""
+        (machine,), ledger, primary = self._select(name), self._ledger, self._federation.primary
+        service = AddedService(machine, f"job{len(ledger.withdrawn)}")
+        ledger.withdrawn[service] = set()
+        self.snapshot(primary)
+        self._federation.server().run(
+            f"machines withdraw {machine.datacenter}/{name} {service.name}"
+        )
+        ledger.withdrawn[service] = {self._federation.leader(primary)}
+
+    def rotate_gossip(self) -> None:
+        self._federation.server().run("keyring -rotate")
 
     def rotate(self) -> None:
         self._federation.server().run("tls ca rotate -detach")

@@ -124,6 +124,10 @@ class Envoy:
 
     async def _connect(self, name: str, proxy: Any) -> Any:
         cluster, problem = self._get(CLUSTER, name), "no endpoints"
+        if cluster.HasField(
+            "cluster_type"
+        ):  # an aggregate, whose first member is the best healthy one
+            return await self._connect(_settings(cluster.cluster_type).clusters[0], proxy)
         is_dynamic = cluster.type == cluster.EDS
         addresses = _usable(self._get(ENDPOINT, name) if is_dynamic else cluster.load_assignment)
         self._picks[name] = first = self._picks[name] + 1

@@ -9,6 +9,7 @@ import asyncio
 import http.client
 import json
 import logging
+import os
 import re
 import shlex
 import shutil
@@ -55,7 +56,6 @@ class Machine(Host):
     def __init__(self, federation: Federation, name: str, datacenter: str, roles: str) -> None:
         super().__init__(federation.network, name, datacenter, federation.new_address(datacenter))
         self.federation, self.roles = federation, roles.split(",")
-        self.is_server, self.is_gateway = "server" in self.roles, "gateway" in self.roles
         self.directory = federation.directory / f"{name}-{self.address}"
         self.config, self.data = self.directory / "config", self.directory / "data"
         self.units: dict[str, list[str]] = {}
@@ -65,6 +65,14 @@ class Machine(Host):
         self.public_address = ""
         if self.is_gateway:
             self.move_gateway()
+
+    @property
+    def is_server(self) -> bool:
+        return "server" in self.roles
+
+    @property
+    def is_gateway(self) -> bool:
+        return "gateway" in self.roles
 
     # -- using it
 
@@ -169,13 +177,38 @@ class Machine(Host):
         wan = f"-wan-address {self.public_address}" if self.is_gateway else ""
         result = self.try_run(
             f"setup -dir {self.directory} -datacenter {self.datacenter} -node {self.name}"
-            f" -role {','.join(self.roles)} -address {self.address} {wan} {options}"
+            f" -role {','.join(self.roles)} -address {self.address} {wan} -snapshots=false {options}"
         )
+        self._start_printed(result)
+        return result
+
+    def converge(self, options: str, token: str = "") -> Result:
+        """Repeats `setup` on the running machine with only these options, and then restarts it."""
+        if result := self.as_root(f"setup {options}", token):
+            self.stop("agent", "gateway")
+            self.units.pop("gateway", None)
+            self._start_printed(result)
+        return result
+
+    def change_roles(self, roles: str, options: str = "", token: str = "") -> Result:
+        """The firewall opens for the new roles first."""
+        before, self.roles = self.roles, [*self.roles, *roles.split(",")]
+        if "gateway" in roles and not self.public_address:
+            self.move_gateway()
+        wan = f"-wan-address {self.public_address}" if "gateway" in roles else ""
+        result = self.converge(f"-role {roles} {wan} {options}", token)
+        self.roles = roles.split(",") if result else before
+        return result
+
+    def as_root(self, command: str, token: str = "") -> Result:
+        """Runs a command that reads the machine's files, by default without a token."""
+        return self.try_run(f"{command} -dir {self.directory}", token=token)
+
+    def _start_printed(self, result: Result) -> None:
         for unit, start in (("agent", "agent"), ("gateway", "connect envoy")):
             if line := re.search(rf"^ +\S*proconsul ({start} .*)", result.output, re.MULTILINE):
                 self.units[unit] = shlex.split(line[1])
         self.power_on()
-        return result
 
     def is_ready(self) -> bool:
         """True if the leader lists the machine and its gateway as healthy."""
@@ -202,7 +235,7 @@ class Machine(Host):
         log.warning("the unit %s exited with %d: %s", unit, result.status, last_line)
         process.kill()
         del self.running[unit]
-        if not result:
+        if result.status not in (0, os.EX_CONFIG):
             self.running[unit] = pause = Process(self)
             pause.call_later(RESTART_S, self.restart, unit)
 
@@ -251,15 +284,11 @@ class Machine(Host):
             self.restart("gateway")
 
     def move(self) -> None:
-        """Reboots the machine with a new private address, which the operator has put into its files."""
-        was_on, old = self.is_on, re.compile(rf"\b{re.escape(self.address)}(?=[\s\":])")
+        """Reboots the machine with a new private address. Nobody edits its files."""
+        was_on = self.is_on
         self.power_off()
         del self.network.hosts[self.address]
         self.address = self.federation.new_address(self.datacenter)
         self.network.hosts[self.address] = self
-        if (file := self.config / "agent.hcl").exists():
-            file.write_text(old.sub(self.address, file.read_text()))
-        for words in self.units.values():
-            words[:] = [old.sub(self.address, word) for word in words]
         if was_on:
             self.power_on()

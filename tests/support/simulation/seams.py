@@ -1,7 +1,7 @@
 """Replaces what a process gets from its operating system: clocks, randomness, threads, sockets and disks.
 
 This is the complete list of differences between a simulated agent and a real one. The product has no
-hooks for it, so the simulation also runs against earlier versions.
+hooks for it.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import ctypes
 import errno
 import gc
+import ipaddress
 import os
 import random
 import socket
@@ -29,6 +30,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from proconsul.app import agent
+from proconsul.config import sockaddr
 from proconsul.mesh.xds.server import XdsServer
 from proconsul.net import tls
 from proconsul.raft.store import DiskFull, LmdbStore
@@ -84,11 +86,17 @@ def _clocks(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, time, "monotonic", lambda process: process.kernel.now)
     _replace(patch, time, "perf_counter", lambda process: process.kernel.now)
     _replace(patch, time, "sleep", lambda _, s: s > 1e-3 and block_on(asyncio.sleep(s)))
-    simulated = {id(clock): getattr(time, clock.__name__) for clock in real}
+    _replace_defaults(patch, {id(clock): getattr(time, clock.__name__) for clock in real})
+
+
+def _replace_defaults(patch: pytest.MonkeyPatch, simulated: dict[int, Any]) -> None:
     for function in _functions():  # such as `wall: Callable[[], float] = time.time`
         if any(id(value) in simulated for value in function.__defaults__ or ()):
             defaults = tuple(simulated.get(id(value), value) for value in function.__defaults__)
             patch.setattr(function, "__defaults__", defaults)
+        for name, value in (function.__kwdefaults__ or {}).items():
+            if id(value) in simulated:
+                patch.setitem(function.__kwdefaults__, name, simulated[id(value)])
 
 
 def _functions() -> Iterator[FunctionType]:
@@ -180,6 +188,14 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     def refuse(*args: object) -> None:
         raise AssertionError(f"a simulated process used a real socket: {args}")
 
+    def interfaces(process: Process) -> list[sockaddr.Interface]:
+        return [sockaddr.Interface("lan", ipaddress.ip_address(process.host.address), True, 24)]
+
+    real = sockaddr.interfaces
+    _replace(patch, sockaddr, "interfaces", interfaces)
+    _replace_defaults(patch, {id(real): sockaddr.interfaces})
+    for module in ("definition", "services"):
+        patch.setattr(f"proconsul.cli.machine.{module}.listeners", lambda _: [])
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):
         _replace(patch, socket.socket, name, refuse)
@@ -236,9 +252,10 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(agent, "run", run_agent)
     patch.setattr(XdsServer, "__init__", serve_xds)
     patch.setattr("proconsul.telemetry.logs.set_level", _nothing)
+    patch.setattr("syslog.syslog", _nothing)
     _replace(patch, asyncio, "run", lambda _, work: block_on(work))
     command = "proconsul.cli.mesh.envoy.command"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
     patch.setattr(f"{command}.reported_version", lambda _: "")
-    for module in (command, "proconsul.cli.setup.this_machine"):
+    for module in (command, "proconsul.cli.setup.files"):
         patch.setattr(f"{module}.find_envoy", lambda *_: "envoy")

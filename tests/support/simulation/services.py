@@ -1,8 +1,10 @@
-"""Services with sidecars on simulated machines, set up as in docs/how-to/federation.md."""
+"""Services with sidecars on simulated machines, set up by hand or by `services add`."""
 
 from __future__ import annotations
 
 import asyncio
+import re
+import shlex
 import zlib
 from collections.abc import Sequence
 
@@ -11,12 +13,13 @@ from tests.support.simulation.machine import Machine
 
 
 class Service:
-    """An application that responds with its name and datacenter, and its sidecar."""
+    """An application that responds with its name and machine, and its sidecar."""
 
     def __init__(self, machine: Machine, name: str, upstreams: Sequence[str] = ()) -> None:
         """Registers and starts it. An upstream is written like "api.dc2"."""
         self.machine, self.name, self.upstreams = machine, name, upstreams
         self.label = f"{name}.{machine.datacenter}"
+        self.response = f"{self.label} on {machine}".encode()
         self.token = ""
         self.deploy()
 
@@ -37,26 +40,57 @@ class Service:
         machine.units[self.name] = ["connect", "envoy", "-sidecar-for", self.name, "-token", token]
         machine.restart(self.name)
 
-    def calls(self, other: Service) -> bool:
+    def calls(self, other: Service, upstream: str = "") -> bool:
         """Returns True if a call through the sidecars and gateways reaches `other`."""
-        other._listen()
-        return self.machine.exchange(self._port(other.label), b"hello") == other.label.encode()
+        other.listen()
+        return (
+            self.machine.exchange(self._port(upstream or other.label), b"hello") == other.response
+        )
 
     def _port(self, upstream: str = "") -> int:
         return 22000 + zlib.crc32(f"{self.name}>{upstream}".encode()) % 10000
 
-    def _listen(self) -> None:
+    def listen(self) -> None:
+        """Starts the application unless it runs."""
         machine, address = self.machine, ("127.0.0.1", self._port())
         if machine.is_on and not machine.port_at("tcp", address):
-            machine.listen(Process(machine), "tcp", address, lambda: _Application(self.label))
+            machine.listen(Process(machine), "tcp", address, lambda: _Application(self.response))
+
+
+class AddedService(Service):
+    """One that `services add` manages. Its upstreams may also be plain names."""
+
+    def deploy(self) -> None:
+        """Runs the command without a token, and has the name granted if a refusal asks for that."""
+        machine = self.machine
+        upstreams = "".join(f" -upstream {label}:{self._port(label)}" for label in self.upstreams)
+        command = f"services add {self.name} -port {self._port()}{upstreams}"
+        result = machine.as_root(command)
+        if remedy := re.search(r"`proconsul (machines grant [^`]*)`", result.output):
+            machine.federation.server().run(remedy[1])
+            result = machine.as_root(command)
+        assert result, result.output
+        self.token = (machine.config / f"tokens/service-{self.name}").read_text().strip()
+        machine.units[self.name] = shlex.split(re.findall(r"connect envoy .*", result.output)[0])
+        machine.restart(self.name)
+        self.listen()
+
+    def remove(self) -> None:
+        result = self.machine.as_root(f"services remove {self.name}")
+        assert result, result.output
+        self.machine.stop(self.name)
+        del self.machine.units[self.name]
+
+    def is_accepted_by(self, machine: Machine) -> bool:
+        return bool(machine.http("GET", "/v1/acl/token/self", token=self.token))
 
 
 class _Application(asyncio.Protocol):
-    def __init__(self, label: str) -> None:
-        self._label = label
+    def __init__(self, response: bytes) -> None:
+        self._response = response
 
     def connection_made(self, transport: asyncio.Transport) -> None:
         self._transport = transport
 
     def data_received(self, _data: bytes) -> None:
-        self._transport.write(self._label.encode())
+        self._transport.write(self._response)

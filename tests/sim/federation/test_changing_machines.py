@@ -1,0 +1,216 @@
+"""Machines change their roles, addresses and secrets, and are replaced (ADR 42)."""
+
+from __future__ import annotations
+
+import json
+from itertools import pairwise
+
+import pytest
+
+from proconsul.cli.setup import credentials
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.services import AddedService
+
+pytestmark = pytest.mark.slow
+
+S, G, C, BOTH = "server", "gateway", "client", "server,gateway"
+EVERY_CHANGE = (C, S, G, BOTH, C, G, S, BOTH, G, C, BOTH, S, C)
+
+
+@pytest.fixture(autouse=True)
+def _two_datacenters(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1=BOTH)
+    federation.add_datacenter("dc2", t1=BOTH, app=C)
+
+
+def until_whole(federation: Federation) -> None:
+    for datacenter in ("dc1", "dc2"):
+        federation.until(lambda name=datacenter: federation.has_all_voters(name))
+        federation.until(federation.server(datacenter).status)
+
+
+def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: Federation) -> None:
+    assert len(set(pairwise(EVERY_CHANGE))) == 4 * 3
+    app, t1 = federation["app"], federation["t1"]
+    web, api = AddedService(federation["s1"], "web", ["api"]), AddedService(app, "api")
+    t1.run("intention create web api")
+    (app.config / "local.hcl").write_text('node_meta { rack = "7" }')
+    for roles in EVERY_CHANGE[1:]:
+        result = app.change_roles(roles, token=federation.token)
+        assert result, result.output
+        until_whole(federation)
+        federation.until(lambda: web.calls(api, "api"))
+        node, tokens = t1.get("/v1/catalog/node/app"), t1.run("acl token list")
+        assert node["Node"]["Meta"]["rack"] == "7"
+        for has_role, service, kind in (
+            (app.is_server, "consul", "replication"),
+            (app.is_gateway, "mesh-gateway", "gateway"),
+        ):
+            assert (service in node["Services"]) == has_role, roles
+            assert (f"{kind} token of enrolled node app" in tokens) == has_role, roles
+        assert (
+            ("app.dc2" in t1.run("members -wan")) == (app.data / "raft").exists() == app.is_server
+        )
+
+
+def test_a_machine_cannot_give_itself_a_role(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, t1, line = federation["app"], federation["t1"], federation.invite("dc2", "-role client")
+    assert "federation invite -role server -uses 1 dc2" in app.change_roles(S).output
+    assert "not for a server" in app.change_roles(S, f"-join {line}").output
+    assert "the last server" in t1.change_roles(G, f"-join {line}").output
+    assert "the last gateway" in t1.change_roles(S, f"-join {line}").output
+
+    sign, of_server = credentials.sign_claim, credentials.read_identity(t1.data)
+    monkeypatch.setattr(credentials, "sign_claim", lambda claim, *_: sign(claim, *of_server))
+    assert "only its own roles" in app.change_roles(S, f"-join {line}").output
+    monkeypatch.setattr(credentials, "sign_claim", lambda claim, *own: sign(type(claim)(), *own))
+    assert "for another request" in t1.change_roles(S, f"-join {line}").output
+    assert t1.status()
+
+
+def test_a_spent_invitation_gives_no_role_back_and_a_revocation_closes_all(
+    federation: Federation,
+) -> None:
+    s1, new = federation["s1"], federation.machine("dc2", "new", G)
+    first, second = (federation.invite("dc2", "-role gateway -uses 1") for _ in range(2))
+    shared, snapshot = federation.invite("dc2", "-role client -uses 5"), federation.snapshot("dc1")
+    federation.join(new, first)
+    for roles, line in ((C, shared), (G, second), (C, shared)):
+        assert new.change_roles(roles, f"-join {line}")
+    s1.run(f"snapshot restore {snapshot}")
+    for line in (first, second):
+        assert "used up" in new.change_roles(G, f"-join {line}").output
+    s1.run("machines revoke dc2/new")
+    assert s1.run("federation invitations").count("revoked") == 3
+
+
+def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: Federation) -> None:
+    first, join = federation.machine("dc3", "u1", G), f"-join {federation.invite('dc3')}"
+    assert first.set_up(join)
+    assert first.change_roles(BOTH, join)
+    federation.until(first.status)
+
+
+def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
+    federation: Federation,
+) -> None:
+    s1, s2 = federation["s1"], federation.add("dc1", "s2", BOTH)
+    until_whole(federation)
+    snapshot, token = federation.snapshot("dc1"), s1.agent.tokens.replication
+    result = s1.change_roles(C)
+    assert result, result.output
+    until_whole(federation)
+    s2.run(f"snapshot restore {snapshot}")
+    assert not s2.http("GET", "/v1/acl/token/self", token=token)
+    until_whole(federation)
+    assert [row["Node"] for row in s1.get("/v1/catalog/service/consul")] == ["s2"]
+
+
+def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
+    federation: Federation,
+) -> None:
+    t1, app = federation["t1"], federation["app"]
+    for machine in federation.machines.values():
+        machine.move()
+        federation.sleep(20)
+        until_whole(federation)
+    t1.move()
+    app.move()
+    federation.sleep(30)
+    assert "-via" in app.as_root("status").output
+    assert app.converge(f"-via {t1.address}")
+    until_whole(federation)
+
+
+def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Federation) -> None:
+    t1, app = federation["t1"], federation["app"]
+    federation.sleep(5)
+    app.power_off()
+    federation.until(lambda: t1.try_run("members -status failed"))
+    t1.run("force-leave -prune app")
+    federation.until(lambda: not t1.get("/v1/catalog/node/app"))
+    federation.add("dc2", "app", C)
+    app.power_on()
+    federation.until(lambda: not app.running, 30)
+    until_whole(federation)
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_the_only_server_of_a_secondary_is_replaced_under_its_name(
+    federation: Federation, has_snapshot: bool
+) -> None:
+    s1, app, old = federation["s1"], federation["app"], federation["t1"]
+    app.run("kv put kept yes")
+    option = f"-from-snapshot {federation.snapshot('dc2')}" if has_snapshot else "-start-empty"
+    old.power_off()
+    new, join = (
+        federation.machine("dc2", "t1", BOTH),
+        f"-join {federation.invite('dc2', '-uses 1')}",
+    )
+    assert "shows it as alive" in new.set_up(f"{join} {option}").output
+    federation.until(lambda: s1.try_run("members -wan -status failed"))
+    assert "Add -from-snapshot FILE, or add -start-empty" in new.set_up(join).output
+    result = new.set_up(f"{join} {option}")
+    assert result, result.output
+    until_whole(federation)
+    assert bool(app.try_run("kv get kept")) == has_snapshot
+
+    old.power_on()
+    federation.until(lambda: "agent" not in old.running, 30)
+    until_whole(federation)
+    app.run("kv put later yes")
+    assert new.run("kv get later") == "yes\n"
+
+
+def test_no_server_starts_empty_beside_another(federation: Federation) -> None:
+    new, options = (
+        federation.machine("dc2", "t2", S),
+        f"-start-empty -join {federation.invite('dc2')}",
+    )
+    assert "leave -start-empty out" in new.set_up(options).output
+    federation["t1"].power_off()
+    federation.sleep(90)
+    assert "leave -start-empty out" in new.set_up(options).output
+
+
+def test_one_command_rotates_the_gossip_key_and_absent_machines_follow(
+    federation: Federation,
+) -> None:
+    def keys() -> set[str]:
+        files = federation.directory.glob("*/data/serf/*.keyring")
+        return {key for file in files for key in json.loads(file.read_text())}
+
+    old, snapshot = keys(), federation.snapshot("dc1")
+    federation["app"].power_off()
+    federation.sleep(30)
+    federation["t1"].run("keyring -rotate")
+    federation["s1"].run(f"snapshot restore {snapshot}")
+    for machine in federation.machines.values():
+        machine.power_off()
+        machine.power_on()
+    until_whole(federation)
+    assert len(keys()) == len(keys() - old) == 1
+
+
+def test_root_on_a_server_recovers_a_management_token_even_without_the_primary(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation["s1"], federation["t1"]
+    s1.run(
+        f"acl token delete -id {s1.get('/v1/acl/token/self')['AccessorID']}",
+        token=s1.agent.tokens.replication,
+    )
+    assert "Only a server" in federation["app"].as_root("acl recover").output
+    assert t1.as_root("acl recover")
+    federation.token = (t1.config / "tokens/management").read_text().strip()
+    assert "recovered by" in s1.run("acl token list")
+
+    federation.sleep(5)
+    s1.power_off()
+    (t1.config / "tokens/management").unlink()
+    result = t1.as_root("acl recover")
+    assert "Taking an existing token" in result.output
+    assert (t1.config / "tokens/management").read_text().strip() == federation.token
+    federation.promote("dc2", force=True)
