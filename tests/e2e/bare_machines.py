@@ -105,16 +105,48 @@ def boot(machines: list[Machine], packages: Path, *layers: Path) -> None:
         command = [str(IN_ROOT), f"{state}/overlay", lower, *volumes, "--", "/lib/systemd/systemd"]
         # On a busy disk, dpkg needs minutes.
         machine.types("mkdir -p root/overlay && mount -t tmpfs none root/overlay")
-        machine.types(f"setsid -f {shlex.join(command)} < /dev/null > boot.log 2>&1")
-    for machine in machines:
-        until_seen(machine, "test -S root/run/systemd/private && echo booted", "booted")
-        shell = (
-            "env -i -C /root HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin bash"
+        machine.types(
+            f"power_on() {{ setsid -f {shlex.join(command)} < /dev/null > boot.log 2>&1; }}"
         )
-        machine.types(f"exec nsenter -m -p -u -i -t $(cat root/overlay/pid) {shell}")
-        # apt would consume the commands that follow it.
-        machine.types('apt-get() { command apt-get "$@" < /dev/null; }')
-        machine.types(f"set -m; umask 022; systemctl is-system-running --wait; {_LOG_TO_FILES}")
+        machine.types("power_on")
+    for machine in machines:
+        _log_in(machine)
+
+
+def _log_in(machine: Machine) -> None:
+    """Returns when the boot has finished."""
+    until_seen(machine, "test -S root/run/systemd/private && echo booted", "booted")
+    shell = "env -i -C /root HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin bash"
+    machine.types(f"nsenter -m -p -u -i -t $(cat root/overlay/pid) {shell}")
+    # apt would consume the commands that follow it.
+    machine.types('apt-get() { command apt-get "$@" < /dev/null; }')
+    machine.types(f"set -m; umask 022; systemctl is-system-running --wait; {_LOG_TO_FILES}", SLOW_S)
+
+
+def power_off(machine: Machine, *, is_clean: bool = False) -> None:
+    """Ends the container, and leaves the machine's shell outside of it."""
+    machine.types("export -p > /root/session; echo hostname $(hostname) >> /root/session; exit 0")
+    machine.types(f"pid=$(cat root/overlay/pid); kill -{'RTMIN+4' if is_clean else 'KILL'} $pid")
+    until_seen(machine, "test -e /proc/$pid || echo off", "off", SLOW_S)
+    machine.tries("ip link delete proconsul0")  # the namespace outlives the container
+    machine.types("find root/run ! -type d ! -name '*.log' ! -name log.conf -delete")
+    machine.types("find root/run -mindepth 1 -type d -empty -delete")
+
+
+def power_on(*machines: Machine) -> None:
+    """Boots machines again. Their shells get their exported variables back."""
+    for machine in machines:
+        machine.types("power_on")
+    for machine in machines:
+        _log_in(machine)
+        machine.types(". /root/session")
+
+
+def reboot(*machines: Machine, is_clean: bool = True) -> None:
+    """All machines are off before the first one starts."""
+    for machine in machines:
+        power_off(machine, is_clean=is_clean)
+    power_on(*machines)
 
 
 def install(machines: list[Machine], packages: Path) -> None:

@@ -84,7 +84,7 @@ class Guide:
                 self.join(name, step, invitation)
 
     def look(self) -> None:
-        token = self.machines["s1"].types("echo $CONSUL_HTTP_TOKEN")
+        token = self.machines["s1"].types("cat /etc/proconsul/tokens/management")
         for name in ("s1", "t1", "u1"):
             self.machines[name].types(f"export CONSUL_HTTP_TOKEN={token}")
             status = f"{self.steps['status']}echo status $?"
@@ -95,12 +95,11 @@ class Guide:
             until_seen(self.machines[name], self.steps["look"], r"( true .*){3}hello$")
 
     def start_services(self) -> None:
-        tokens = re.findall(r"SecretID: +(\S+)", self.machines["s1"].types(self.steps["allow"]))
-        for service, token in zip(("api", "web"), tokens, strict=True):
-            output = self.machines[f"{service}1"].types(
-                f"export CONSUL_HTTP_TOKEN={token}\n{self.steps[service]}"
+        self.machines["s1"].types(self.steps["allow"])
+        for service in ("api", "web"):
+            assert "is in the mesh" in self.machines[f"{service}1"].types(
+                self.steps[service], SLOW_S
             )
-            assert f"Registered service: {service}" in output
 
     def call_and_resolve(self) -> None:
         until_seen(self.machines["web1"], self.steps["call"], "^hello from dc2$")

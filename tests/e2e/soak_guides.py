@@ -37,7 +37,9 @@ def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
             machine.types("hostname Same-Name.example.com")
         (line,) = re.findall(r"proconsul1_\S+", first.types(here, SLOW_S))
         second.types(f"{there.strip()} <<< {line}", SLOW_S)
-        second.types(f"export CONSUL_HTTP_TOKEN={first.types('echo $CONSUL_HTTP_TOKEN')}")
+        second.types(
+            f"export CONSUL_HTTP_TOKEN={first.types('cat /etc/proconsul/tokens/management')}"
+        )
         _until_whole(*machines)
         begin_again = steps_of("how-to/runbooks/lost-datacenter.md")["begin_again"]
         back_up = "proconsul kv put kept yes && proconsul snapshot save backup.snap"
@@ -121,7 +123,7 @@ def _run_printed(machine: Machine, user: str, printed: str) -> None:
 def test_the_federation_of_the_guide_lives_on(tmp_path: Path, packages: Path) -> None:
     with guided_federation(tmp_path, packages) as guide:
         s1, t1, u1, web1 = (guide.machines[name] for name in ("s1", "t1", "u1", "web1"))
-        web1.types("while sleep 0.1; do curl -sSm 10 localhost:5000; done > calls 2>&1 &")
+        web1.types("while sleep 0.1; do curl -sSm 10 localhost:20000; done > calls 2>&1 &")
         s1.types("proconsul tls ca rotate", SLOW_S)
         s1.types("proconsul federation promote dc2", SLOW_S)
         for name in ("s1", "s2", "s3"):

@@ -1,4 +1,4 @@
-"""Causes the failure of each runbook, and types its commands word for word."""
+"""Causes the failure of each runbook, types its commands word for word, and verifies again after a reboot."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from proconsul.testing import peers
-from tests.e2e.bare_machines import SLOW_S, install, packages, steps_of
+from tests.e2e.bare_machines import SLOW_S, install, packages, power_off, reboot, steps_of
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["packages"]
@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
 HEAL_S = 120.0
 LOG = "cat /run/proconsul.log"
 THREE_VOTERS = r"( true .*){3}"
+AUDIT = 'audit { enabled = true, sink "file" { path = "/var/log/proconsul/audit.json" } }'
 CURL = "curl -sS -H X-Consul-Token:$CONSUL_HTTP_TOKEN localhost:8500"
 
 
@@ -64,16 +65,18 @@ def _until_succeeds(machine: Machine, block: str) -> str:
     return until_seen(machine, f"{block}\necho status $?", "status 0$", HEAL_S)
 
 
-def _kill(machine: Machine) -> None:
-    machine.types("systemctl kill --signal=KILL 'proconsul*'; systemctl stop 'proconsul*'", SLOW_S)
+def _verify_after_reboot(steps: dict[str, str], *machines: Machine) -> None:
+    reboot(*machines)
+    for machine in machines:
+        _until_succeeds(machine, steps["verify"])
 
 
 def test_lost_quorum(machines: list[Machine]) -> None:
     steps = steps_of("how-to/runbooks/lost-quorum.md")
     s1, s2, s3, *replacements = machines
     _three_servers(s1, s2, s3)
-    _kill(s1)
-    _kill(s3)
+    power_off(s1)
+    power_off(s3)
     until_seen(s2, "proconsul kv put a b", "No cluster leader")
     until_seen(s2, steps["diagnose"], f"{THREE_VOTERS}failed.*alive.*failed")
     assert s2.types("proconsul kv get -stale kept") == "yes"
@@ -84,6 +87,7 @@ def test_lost_quorum(machines: list[Machine]) -> None:
     until_seen(s2, "proconsul kv get kept", "^yes$")
     _enrol(s2, steps, *replacements)
     assert "s1" not in until_seen(s2, steps["verify"], f"{THREE_VOTERS}Deleted", HEAL_S)
+    _verify_after_reboot(steps, s2, *replacements)
 
 
 def test_lost_primary(machines: list[Machine]) -> None:
@@ -105,7 +109,8 @@ def test_lost_primary(machines: list[Machine]) -> None:
     _until_succeeds(secondary, steps["finish"])
     assert primary.types("proconsul kv get kept") == "yes"
 
-    _kill(primary)
+    _verify_after_reboot(steps, primary, secondary)
+    power_off(primary)
     assert secondary.tries(steps["diagnose"])[1] == 1
     assert secondary.tries("proconsul intention create a b")[1] == 1
     secondary.types("proconsul kv put local works")
@@ -113,6 +118,7 @@ def test_lost_primary(machines: list[Machine]) -> None:
         secondary.types(steps[step], SLOW_S)
     _until_succeeds(secondary, steps["verify"])
     secondary.types(steps["finish"])
+    _verify_after_reboot(steps, secondary)
 
 
 def test_lost_datacenter(machines: list[Machine]) -> None:
@@ -136,14 +142,13 @@ def test_lost_datacenter(machines: list[Machine]) -> None:
         for server in (first, secondary):
             _until_succeeds(server, steps["verify"])
         assert s3.types("proconsul kv get kept") == "yes"
+        _verify_after_reboot(steps, first, s2, s3, secondary)
 
 
 def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:
     steps = steps_of("how-to/runbooks/full-disk.md")
     s1, s2, s3, *_ = machines
-    s1.types(
-        "mkdir -p /var/lib/proconsul && mount -t tmpfs -o size=48m,mode=700 none /var/lib/proconsul"
-    )
+    s1.types("mount -t tmpfs -o size=48m,mode=700 none /var/lib/proconsul")
     _three_servers(s1, s2, s3)
     s1.tries("cat /dev/zero > /var/lib/proconsul/filler")
     write = f"head -c 500000 /dev/urandom | {CURL}/v1/kv/large -X PUT --data-binary @-"
@@ -156,6 +161,12 @@ def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:
     _until_succeeds(s1, steps["verify"])
     s1.types(steps["compact"], SLOW_S)
     _until_succeeds(s1, steps["verify"])
+    # The small disk is in memory, so its content moves to the real one.
+    s1.types(
+        "systemctl stop proconsul && cp -a /var/lib/proconsul data && umount /var/lib/proconsul"
+    )
+    s1.types("cp -aT data /var/lib/proconsul")
+    _verify_after_reboot(steps, s1, s2, s3)
 
     steps = steps_of("how-to/runbooks/damaged-data.md")
     s3.types("systemctl stop proconsul && rm /var/lib/proconsul/raft/data.mdb", SLOW_S)
@@ -164,6 +175,45 @@ def test_full_disk_and_damaged_data(machines: list[Machine]) -> None:
     s3.types(steps["refetch"], SLOW_S)
     until_seen(s3, steps["verify"], r"(Healthy: +true.*){4}", HEAL_S)
     assert s3.types("proconsul kv get -stale kept") == "yes"
+    _verify_after_reboot(steps, s1, s2, s3)
+    until_seen(s3, steps["verify"], r"(Healthy: +true.*){4}", HEAL_S)
+
+
+def test_lost_token(machines: list[Machine]) -> None:
+    steps, (first, survivor, *_) = steps_of("how-to/runbooks/lost-token.md"), machines
+    survivor.types(f"echo '{AUDIT}' > /etc/proconsul/local.hcl")
+    _set_up(first)
+    _enrol(first, steps_of("how-to/runbooks/lost-quorum.md"), survivor)
+    first.types("rm /etc/proconsul/tokens/management")
+    assert survivor.tries(f"unset CONSUL_HTTP_TOKEN\n{steps['verify']}")[1] != 0
+    (accessor,) = re.findall(r"token (\S+) in", survivor.types(steps["recover"]))
+    until_seen(survivor, steps["trace"], f"recovered the management token {accessor}")
+    until_seen(survivor, "cat /var/log/proconsul/audit*", f"recovered by.*{accessor}")
+    _verify_after_reboot(steps, survivor)
+
+
+def test_a_lost_only_server_returns_from_its_default_snapshot_or_empty(
+    machines: list[Machine],
+) -> None:
+    steps, roles = steps_of("how-to/runbooks/lost-datacenter.md"), "-role server -role gateway"
+    primary, secondary, new, *_ = machines
+    _set_up(primary, roles)
+    join = {
+        "invite": "proconsul federation invite dc2",
+        "join": f"proconsul setup -join - {roles} -node t1",
+    }
+    _enrol(primary, join, secondary)
+    _until_succeeds(secondary, steps["verify"])
+    primary.types(f"{steps['stop']}rm -r /var/lib/proconsul/raft", SLOW_S)
+    (snapshot,) = re.findall(r"/var/backups/\S+", primary.tries("proconsul status")[0])
+    primary.types(f"SNAPSHOT={snapshot}\n{steps['rebuild']}", SLOW_S)
+    _until_succeeds(secondary, steps["verify"])
+
+    power_off(secondary)
+    until_seen(primary, "proconsul members -wan -status failed", "t1.dc2", HEAL_S)
+    _enrol(primary, join | {"join": steps["start_empty"]}, new)
+    _until_succeeds(new, steps["verify"])
+    _verify_after_reboot(steps, primary, new)
 
 
 def _expiring(certificate: str, issuer_key: str, in_s: float) -> str:
@@ -204,6 +254,7 @@ def test_an_expired_certificate_from_your_own_ca(machines: list[Machine]) -> Non
     s1.types(guide["renew"])
     s2.types(guide["reload"])
     _until_succeeds(s2, steps["verify"])
+    _verify_after_reboot(steps, s1, s2)
 
 
 def test_a_refused_renewal_and_an_expired_root_of_the_mesh(machines: list[Machine]) -> None:
@@ -232,6 +283,7 @@ def test_a_refused_renewal_and_an_expired_root_of_the_mesh(machines: list[Machin
         "openssl verify -CAfile roots.pem -untrusted leaf.pem leaf.pem",
     )
     _until_succeeds(client, steps["verify"])
+    _verify_after_reboot(steps, server, client)
 
 
 def test_the_security_model_is_right_about_a_gateways_machine(machines: list[Machine]) -> None:

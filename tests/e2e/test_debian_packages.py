@@ -70,6 +70,9 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         contents = machine.types(CONTENTS)
         assert "kept /var/lib/proconsul" in machine.types("dpkg --purge proconsul")
         assert not machine.types("find /usr /etc/systemd/system/*.wants -name '*consul*'")
+        assert "proconsul" not in machine.types(
+            "ip link; resolvectl; find /etc/systemd -name '*-dns*'"
+        )
         machine.types(STEPS["install"] + STEPS["envoy"], SLOW_S)
         assert machine.types(CONTENTS) == contents
         assert "Kept the files" in machine.types(setup, SLOW_S)

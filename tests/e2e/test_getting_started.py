@@ -1,4 +1,4 @@
-"""docs/tutorials/getting-started.md, word for word: two datacenters on one machine."""
+"""The two pages that build two datacenters on one machine, word for word."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
-PAGE = Path(__file__).parents[2] / "docs" / "tutorials/getting-started.md"
+DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```\n(?:\n```\n(.*?)```)?", re.DOTALL)
 
 
@@ -37,10 +37,11 @@ def _prints(machine: Machine, commands: str, shown: str) -> None:
     settles(all_is_printed)
 
 
-def test_the_tutorial_does_what_it_says(tmp_path: Path) -> None:
+@pytest.mark.parametrize("page", ["tutorials/getting-started.md", "how-to/manual-setup.md"])
+def test_the_tutorial_does_what_it_says(tmp_path: Path, page: str) -> None:
     peers.namespaces()
     peers.envoy()
-    steps = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    steps = BLOCK.findall((DOCS / page).read_text(encoding="utf-8"))
     with some_machines(tmp_path, [1]) as [machine]:
         machine.types("mkdir tour && cd tour")
         for name, commands, shown in steps:

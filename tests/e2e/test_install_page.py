@@ -73,7 +73,7 @@ def _check_secrets(guide: Guide) -> None:
     patterns = " ".join(f"-e {text}" for text in invitations)
     for name, machine in guide.machines.items():
         found = machine.tries(
-            f"grep -rlF {patterns} /run /etc/proconsul /etc/systemd /var/lib/proconsul"
+            f"grep -rlF -D skip {patterns} /run /etc/proconsul /etc/systemd /var/lib/proconsul"
         )
         assert found == ("", 1)
         own = machine.types(
