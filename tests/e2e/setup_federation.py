@@ -8,13 +8,21 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from proconsul.testing import peers
-from tests.e2e.bare_machines import SLOW_S, STAND_INS, steps_of
+from tests.e2e.bare_machines import SLOW_S, STAND_INS
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
 
 HEAL_S = 120.0
 CALL = "curl -sS -m 10 localhost:5000"
 GET = "curl -sS -m 10 -H X-Consul-Token:$CONSUL_HTTP_TOKEN localhost:8500/v1"
 _WITH_BUILD = 'proconsul() { PYTHONPATH=$BUILD python -m proconsul "$@"; }'
+_STARTS = {
+    "api": """echo 'service { name = "api", port = 8080, connect { sidecar_service {} } }' > api.hcl
+mkdir www && echo "hello from dc2" > www/index.html
+python3 -m http.server -b 127.0.0.1 -d www 8080 > api.log 2>&1 &""",
+    "web": """echo 'service { name = "web", port = 8081, connect { sidecar_service { proxy {
+  upstreams = [{ destination_name = "api", datacenter = "dc2", local_bind_port = 5000 }]
+} } } }' > web.hcl""",
+}
 
 
 class Node:
@@ -90,11 +98,15 @@ class SetupFederation:
         self.web.until(CALL, "hello from dc2")
 
     def start_service(self, node: Node, service: str) -> None:
-        """Starts `web` or `api` with its sidecar, as the guide does."""
+        """Starts `web` or `api` with its sidecar by hand, since older builds lack `services add`."""
         created = self.first.run(f"proconsul acl token create -service-identity {service}")
         (token,) = re.findall(r"SecretID: +(\S+)", created)
         node.until(f"proconsul acl token read -self -token {token}")
-        node.run(f"(CONSUL_HTTP_TOKEN={token}\n{steps_of('how-to/federation.md')[service]})")
+        node.run(
+            f"(CONSUL_HTTP_TOKEN={token}\n{_STARTS[service]}\n"
+            f"proconsul services register {service}.hcl\n"
+            f"proconsul connect envoy -sidecar-for {service} > sidecar.log 2>&1 &\n)"
+        )
         node.until(f"{GET}/health/connect/{service}?passing", f'"{node.name}"')
 
     def assert_whole(self) -> None:

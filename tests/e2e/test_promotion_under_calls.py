@@ -15,6 +15,8 @@ def test_no_call_is_lost_until_all_sidecars_use_the_new_primarys_root(worlds: Wo
     with worlds(world_spec(2, acl=AclSpec())) as world:
         mesh = CallingMesh(world)
         mesh.start("dc1", "dc2")
+        # Calls may pass before the primary has verified the servers of dc2.
+        settles(lambda: promote(world, "dc2", "-dry-run"))
         old_root = mesh.active_root("dc1")
 
         def root_has_changed() -> None:
