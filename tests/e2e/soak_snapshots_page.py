@@ -22,7 +22,7 @@ def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(tmp_path: Path, packages:
     with some_machines(tmp_path, (1, 2, 3)) as machines:
         install(machines, packages)
         old, new, second = machines
-        old.types(f"hostname s1\n{steps['first']}", SLOW_S)
+        old.types("proconsul setup -node s1 -snapshots=false", SLOW_S)
         old.types("proconsul tls ca rotate && proconsul kv put kept yes", SLOW_S)
         old.types(steps["directory"], SLOW_S)
         until_seen(old, steps["status"], "ago")

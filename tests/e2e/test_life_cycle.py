@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -13,14 +14,17 @@ from tests.e2e.bare_machines import (
     NEW,
     ROOT,
     SLOW_S,
+    boot,
     install,
     packages,
     power_off,
     power_on,
     reboot,
+    run,
     steps_of,
 )
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
+from tests.support.previous_build import extract_previous
 
 __all__ = ["packages"]
 
@@ -48,20 +52,21 @@ def machines(tmp_path: Path, packages: Path) -> Iterator[list[Machine]]:
     with some_machines(tmp_path, range(1, 5), only_gateways((1, 11), (2, 3, 4, 12))) as found:
         install(found, packages)
         first, second, *_ = found
-        for machine in found:
-            machine.types(
-                f"hostname m{machine.number}; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf"
-            )
-            machine.types(
-                APPLICATION.format(
-                    text=f"m{machine.number}", port=3000 if machine is first else 8080
-                )
-            )
+        _start_applications(found)
         _join(second, JOIN, first.types(FOUND, SLOW_S))
         second.types(ADD_API, SLOW_S)
         assert "web reaches api at 127.0.0.1:20000" in first.types(ADD_WEB, SLOW_S)
         _until_works(first, second)
         yield found
+
+
+def _start_applications(machines: list[Machine]) -> None:
+    for machine in machines:
+        name, port = f"m{machine.number}", 3000 if machine is machines[0] else 8080
+        machine.types(
+            f"hostname {name}; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf"
+        )
+        machine.types(APPLICATION.format(text=name, port=port))
 
 
 def _join(machine: Machine, command: str, invitation: str) -> None:
@@ -226,3 +231,39 @@ def _upgrade_under_lookups(machine: Machine) -> float:
     until_seen(machine, "proconsul status", f"version {NEW}.*Everything works", HEAL_S)
     times = re.findall(r"(?m)^[\d.]+$", machine.types("sleep 1; kill $!; cat answered"))
     return max(float(later) - float(earlier) for earlier, later in pairwise(times))
+
+
+@pytest.mark.soak
+def test_machines_of_the_previous_package_get_the_application_once_all_servers_are_upgraded(
+    tmp_path: Path, packages: Path
+) -> None:
+    (tmp_path / "previous").mkdir()
+    source = extract_previous(tmp_path / "previous", ".")
+    run("make", "dist", "-C", source, f"PYTHON={sys.executable}")
+    old = (
+        "apt-get install -y --allow-downgrades /mnt/machines/previous/dist/proconsul{,-envoy}_*.deb"
+    )
+    grant = "proconsul machines grant dc2/m2 api"
+    with some_machines(tmp_path, (1, 2), only_gateways((1,), (2, 12))) as (first, second):
+        boot([first, second], packages)
+        for machine in (first, second):
+            machine.types(old, SLOW_S)
+        _start_applications([first, second])
+        found = FOUND.replace("-service api", "-token-file /etc/proconsul/tokens/management")
+        _join(second, JOIN, first.types(found, SLOW_S))
+
+        first.types(STEPS["upgrade"], SLOW_S)
+        until_seen(first, grant, "upgrade the server m2", HEAL_S)
+        assert first.tries(grant)[1] == 1
+        second.types(STEPS["upgrade"], SLOW_S)
+        until_seen(first, f"{grant} && echo done", "done$", HEAL_S)
+        second.types(ADD_API, SLOW_S)
+        first.types(ADD_WEB, SLOW_S)
+        until_seen(first, f"{CALL} -m 3", "^m2$", HEAL_S)
+
+        for machine in (first, second):
+            machine.types("proconsul setup", SLOW_S)
+        _until_works(first, second)
+        _boot_with_new_address(second)
+        reboot(first)
+        _until_works(first, second)

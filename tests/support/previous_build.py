@@ -10,13 +10,13 @@ import pytest
 PREVIOUS = "0e5ec51f"
 
 
-def extract_previous(directory: Path) -> Path:
-    """Writes its `src` into the directory, and returns that. Skips the test in a shallow checkout."""
+def extract_previous(directory: Path, part: str = "src") -> Path:
+    """Writes a part of it into the directory, and returns that. Skips the test in a shallow checkout."""
     try:
         archive = subprocess.check_output(
-            ["git", "archive", PREVIOUS, "src"], cwd=Path(__file__).parents[2]
+            ["git", "archive", PREVIOUS, part], cwd=Path(__file__).parents[2]
         )
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(f"this checkout lacks the commit {PREVIOUS}: run git fetch --unshallow")
     subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
-    return directory / "src"
+    return directory / part

@@ -215,6 +215,8 @@ async def _end(context: ServerContext) -> None:
     names = {
         context.datacenter,
         *(row.datacenter for row in record.trust.signers if not row.revoked),
+        # A datacenter of an older build works for a while before it asks for a signer.
+        *(state.datacenter for state in context.store.federation.all().value),
     }
     if all(has_listed(record, name) for name in names - record.roles.removed):
         await context.membership.commit(replace(UNLISTED_KEYS, at_s=context.unix_ns() // 10**9))
