@@ -202,8 +202,8 @@ def test_missing_features_are_named(agent: AgentProcess, cli: Cli) -> None:
     assert "Enterprise" in cli("members -partition a", 1)
     assert "API gateway" in cli("services register -name a -kind api-gateway", 1)
     with grpc.insecure_channel(f"{agent.address}:8502", [("grpc.enable_http_proxy", 0)]) as channel:
-        call = channel.unary_unary("/hashicorp.consul.dns.DNSService/Query")
-        with pytest.raises(grpc.RpcError, match="consul-dataplane"):
+        call = channel.unary_unary("/hashicorp.consul.resource.ResourceService/Read")
+        with pytest.raises(grpc.RpcError, match="resource API"):
             call(b"", timeout=60, wait_for_ready=True)
 
 

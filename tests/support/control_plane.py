@@ -7,12 +7,16 @@ from typing import Any
 from proconsul.mesh.xds.server import XdsConfig, XdsServer
 from proconsul.mesh.xds.stream import ResourceWatch
 from proconsul.rpc.grpc.ports import GrpcPorts
+from proconsul.rpc.grpc.public import DELTA_ADS, PublicServer
+from proconsul.rpc.grpc.service import GrpcMethod
 from proconsul.settings.http import UnixSockets
+from proconsul.settings.limits import Performance
 
 
 class ControlPlane(XdsServer):
     def __init__(self, watch: ResourceWatch, **config: Any) -> None:
         super().__init__(XdsConfig(**config), watch)
+        self.serve = PublicServer([GrpcMethod(DELTA_ADS, self.handle)], Performance()).serve
         self.listeners = GrpcPorts(self.serve, UnixSockets())
         self.ports: list[int] = []
 

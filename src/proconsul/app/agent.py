@@ -29,12 +29,12 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.app.auto_reload import reload_when_changed
 from proconsul.app.gossip import lan_settings
+from proconsul.app.grpc import GrpcInterface
 from proconsul.app.http import HttpInterface, watch_plans
 from proconsul.app.joining import Joining
 from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
-from proconsul.app.xds import serve_xds
 from proconsul.config.load import load_config
 from proconsul.config.reload import reloadable
 from proconsul.config.runtime import RuntimeConfig
@@ -228,13 +228,14 @@ class _Process:
         )
 
     async def _serve_dns(self, agent: Agent) -> None:
-        if self._config.addresses.dns:
+        addresses = self._config.addresses
+        if addresses.dns or (self._config.server and (addresses.grpc or addresses.grpc_tls)):
             from proconsul.app.dns import start_dns
 
             self._dns = await start_dns(agent, self._config, lambda: self._tokens.dns)
 
     async def _serve_http(self, agent: Agent) -> bool:
-        """Joins, and opens the port when the agent is ready. False if it has to stop first."""
+        """Joins, and opens the ports when the agent is ready. False if it has to stop first."""
         config = self._config
         plans = watch_plans(config)
         if config.addresses.https or config.addresses.grpc_tls:
@@ -248,6 +249,10 @@ class _Process:
         await self._until_end(agent, ready)
         if self._ended.is_set():
             return False
+        if config.addresses.grpc or config.addresses.grpc_tls:
+            await GrpcInterface(
+                agent, config, self._secure, self._dns, self._audit, self._scope
+            ).start()
         await self._http.start()
         self._http.watch(plans)
         return True
@@ -278,9 +283,6 @@ class _Process:
 
             self._keeper = create_token_keeper(config, agent)
             _ = scope.supervise("token-keeper", self._keeper.run)
-        if config.addresses.grpc or config.addresses.grpc_tls:
-            serve = partial(serve_xds, agent, config, self._secure, self._ended, self._audit)
-            _ = scope.supervise("xds", serve)
 
     # -- the end ---------------------------------------------------------------------------
 

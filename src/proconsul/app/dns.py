@@ -41,6 +41,11 @@ class DnsInterface:
         )
         self._server.reconfigure(self._settings)
 
+    async def resolve(self, message: bytes, source_ip: str, tcp: bool, token: str) -> bytes | None:
+        """Returns the response to a message that came with a token, or None if it gets none."""
+        outcome = self._server.handle(message, source_ip, tcp, token)
+        return outcome if outcome is None or isinstance(outcome, bytes) else await outcome
+
     async def aclose(self) -> None:
         """Stop listening."""
         await self._listener.aclose()

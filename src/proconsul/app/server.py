@@ -18,6 +18,7 @@ from proconsul.app.subsystems import subsystems
 from proconsul.cluster import membership_file
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
 from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.federation.membership.exchange import MembershipExchange
@@ -69,6 +70,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.timing import Saturation
 from proconsul.util.address import host_port, parse_host_port
 from proconsul.util.errors import ConfigError, ProconsulError
+from proconsul.wire.raft import Suffrage
 
 if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
@@ -474,6 +476,17 @@ class Server:
     def ready_for_consistent_reads(self) -> bool:
         """True if this server leads and runs all leader routines."""
         return self.readiness.is_established
+
+    def ready_servers(self) -> list[ServerMeta]:
+        """Returns the voters of this datacenter that are alive. Autopilot gives a vote after catching up."""
+        voters = {
+            peer.id
+            for peer in self.raft.configuration()[0].servers
+            if peer.suffrage is Suffrage.VOTER
+        }
+        members = self.network.gossip.verified_lan.servers()
+        ready = (server.meta for server in members if server.is_alive and server.meta.id in voters)
+        return sorted(ready, key=lambda server: server.id)
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Returns the server's part of `consul info`."""

@@ -35,7 +35,6 @@ UNSUPPORTED: Unused = {
 
 _CONSOLE = "the console has only its built-in provider for Prometheus"
 _METRIC_NAMES = "metrics have the names of today's Consul"
-_OWN_AGENT = "every proxy is served by its own agent"
 _ENTERPRISE = "a feature of Consul Enterprise"
 _LEADER = "the leader takes the snapshots itself"
 _SNAPSHOT_AGENT = (
@@ -77,8 +76,6 @@ WITHOUT_EFFECT: Unused = {
     "autopilot.upgrade_version_tag": (str, f"{_ENTERPRISE}: autopilot treats all servers alike"),
     "dns_config.prefer_namespace": (bool, f"{_ENTERPRISE}: there are no namespaces"),
     "acl.tokens.managed_service_provider": (Blocks, f"{_ENTERPRISE}: the tokens are not known"),
-    "enable_xds_load_balancing": (bool, _OWN_AGENT),
-    "performance.enable_xds_load_balancing": (bool, _OWN_AGENT),
     "federation_state_anti_entropy_sync_interval": (
         timedelta,
         "changes of gateways are published immediately",

@@ -71,7 +71,7 @@ CAUSES: tuple[type[errors.KnownError], ...] = (
     errors.NotReadyForConsistentReadsError, errors.IllFormedMethodError, errors.UnknownMethodError,
     errors.RateExceededError, errors.RetryElsewhereError, errors.RetryLaterError,
     errors.RateLimitedError, errors.OverloadedError, errors.OverBudgetError,
-    errors.MeshWriteDeniedError, errors.PermissionDeniedError, errors.AclNotFoundError,
+    errors.MeshWriteDeniedError, errors.NoBindingError, errors.PermissionDeniedError, errors.AclNotFoundError,
     errors.RootDeniedError, errors.BootstrapClosedError, errors.EnrolmentRefusedError,
     errors.AclDisabledError, errors.ConnectDisabledError,
     errors.QueryNotFoundError, errors.IntentionNotFoundError, errors.IntentionOperationError,

@@ -162,6 +162,12 @@ class MeshWriteDeniedError(PermissionDeniedError):
     MESSAGE, SEPARATOR = "Permission denied: Missing mesh:write", " "
 
 
+class NoBindingError(PermissionDeniedError):
+    """The credential of a login is valid, but it gets no permissions."""
+
+    MESSAGE, SEPARATOR = "Permission denied: no binding rule", " "
+
+
 class AclNotFoundError(AccessDeniedError):
     MESSAGE = "ACL not found"
 

@@ -17,7 +17,7 @@ class DeltaRequest(_message.Message):
     ERROR_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIBE_LOCATORS_FIELD_NUMBER: _ClassVar[int]
     UNSUBSCRIBE_LOCATORS_FIELD_NUMBER: _ClassVar[int]
-    node: Named
+    node: Node
     type_url: str
     subscribe: _containers.RepeatedScalarFieldContainer[str]
     unsubscribe: _containers.RepeatedScalarFieldContainer[str]
@@ -26,7 +26,33 @@ class DeltaRequest(_message.Message):
     error: Status
     subscribe_locators: _containers.RepeatedCompositeFieldContainer[Named]
     unsubscribe_locators: _containers.RepeatedCompositeFieldContainer[Named]
-    def __init__(self, node: _Optional[_Union[Named, _Mapping]] = ..., type_url: _Optional[str] = ..., subscribe: _Optional[_Iterable[str]] = ..., unsubscribe: _Optional[_Iterable[str]] = ..., versions: _Optional[_Iterable[_Union[Version, _Mapping]]] = ..., nonce: _Optional[str] = ..., error: _Optional[_Union[Status, _Mapping]] = ..., subscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ..., unsubscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node: _Optional[_Union[Node, _Mapping]] = ..., type_url: _Optional[str] = ..., subscribe: _Optional[_Iterable[str]] = ..., unsubscribe: _Optional[_Iterable[str]] = ..., versions: _Optional[_Iterable[_Union[Version, _Mapping]]] = ..., nonce: _Optional[str] = ..., error: _Optional[_Union[Status, _Mapping]] = ..., subscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ..., unsubscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ...) -> None: ...
+
+class Node(_message.Message):
+    __slots__ = ("id", "metadata")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    metadata: Metadata
+    def __init__(self, id: _Optional[str] = ..., metadata: _Optional[_Union[Metadata, _Mapping]] = ...) -> None: ...
+
+class Metadata(_message.Message):
+    __slots__ = ("entries",)
+    class Value(_message.Message):
+        __slots__ = ("string_value",)
+        STRING_VALUE_FIELD_NUMBER: _ClassVar[int]
+        string_value: str
+        def __init__(self, string_value: _Optional[str] = ...) -> None: ...
+    class Entry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: Metadata.Value
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[Metadata.Value, _Mapping]] = ...) -> None: ...
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedCompositeFieldContainer[Metadata.Entry]
+    def __init__(self, entries: _Optional[_Iterable[_Union[Metadata.Entry, _Mapping]]] = ...) -> None: ...
 
 class Named(_message.Message):
     __slots__ = ("name",)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections import Counter
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
@@ -41,3 +43,15 @@ def set_if_changed(variable: ContextVar[T], value: T) -> None:
     """Sets a variable. That copies the context, and most requests on a connection have the same values."""
     if variable.get() != value:
         variable.set(value)
+
+
+@contextmanager
+def counted(in_flight: Counter[T], key: T) -> Iterator[None]:
+    """Counts a block while it runs. A key whose count returns to 0 is removed."""
+    in_flight[key] += 1
+    try:
+        yield
+    finally:
+        in_flight[key] -= 1
+        if not in_flight[key]:
+            del in_flight[key]

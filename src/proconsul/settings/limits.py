@@ -85,6 +85,11 @@ class Performance(SettingGroup, frozen=True):
     """A silent Envoy gets a ping after this time."""
     grpc_keepalive_timeout_s: Annotated[float, Setting(default_if=is_not_positive, debug="")] = 20.0
     """It is disconnected unless it responds within this time."""
+    enable_xds_load_balancing: Annotated[
+        bool, Setting(alias="enable_xds_load_balancing", debug="")
+    ] = True
+    """A server with more than its share of the proxies without agents sends some to other servers. Turn it
+    off if a load balancer is in front of the servers."""
 
 
 class CacheOptions(SettingGroup, frozen=True):

@@ -138,11 +138,6 @@ def _mesh_settings(t: Tables) -> Iterator[tuple[str, str]]:
     for name, config in proxy_configs(t):
         if config.get(unsupported.COLLECTOR_SETTING):
             yield unsupported.COLLECTOR, name
-    for node, services in t.services.items():
-        # Consul marks the nodes without an agent like this on Kubernetes and ECS.
-        if (t.nodes[node].meta or {}).get("synthetic-node") == "true":
-            proxies = (key for key, service in services.items() if service.kind)
-            yield from ((unsupported.DATAPLANE, f"service/{key} on {node}") for key in proxies)
 
 
 def proxy_configs(t: Tables) -> Iterator[tuple[str, dict[str, Any]]]:

@@ -21,10 +21,6 @@ ENVOY_EXTENSIONS = (
     "Envoy extensions are not supported: use the envoy_*_json settings in the proxy's Config"
 )
 RESOURCE_API = "The v2 resource API is not supported: use the catalog and config entries"
-DATAPLANE = (
-    "consul-dataplane and the public gRPC services are not supported: "
-    "run a client agent and `connect envoy`"
-)
 LOGINS = "Logins with AWS or in a browser are not supported: use an auth method of the type jwt"
 CA_PROVIDER = (
     "This CA is not supported: change to the built-in one, or to Vault with a supported login"

@@ -44,7 +44,6 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
     report = json.loads(capsys.readouterr().out)
     missing = {row["Feature"]: row["Entries"] for row in report["MissingFeatures"]}
     assert "peering/east" in missing[unsupported.PEERING]
-    assert "service/web-sidecar-proxy on n1" in missing[unsupported.DATAPLANE]
     assert [f"segment in {snapshot.with_name('a.hcl')}"] in missing.values()
     assert ("1.16.4", "tested") in {(row["Version"], row["Support"]) for row in report["Versions"]}
     for obstacle in ("the peering east", "destination_peer"):

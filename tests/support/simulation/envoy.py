@@ -61,7 +61,9 @@ class Envoy:
         """Runs in the agent's process."""
         known = re.search(r"[0-9a-f-]{36}\.consul", " ".join(self.resources.of_type(CLUSTER)))
         try:
-            async with aclosing(watch(self._id, self._token, known[0] if known else "")) as updates:
+            async with aclosing(
+                watch(self._id, self._token, known[0] if known else "", "")
+            ) as updates:
                 async for resources in updates:
                     self._process.call_soon(self._apply, resources)
         except ProconsulError as error:

@@ -99,7 +99,7 @@ LIMITS = [
     ("Joining again", "5 s", "runtime.backoff:RETRY_S_MAX", 5),
     ("A gossip packet", "64 KiB", "wire.memberlist_packet:PACKET_BYTES_MAX", 64 * 1024),
     ("Connections to a gRPC", "10 s", "rpc.grpc.ports:HANDSHAKE_S", 10),
-    ("Connections to a gRPC", "60 s", "mesh.xds.server:IDLE_S", 60),
+    ("Connections to a gRPC", "60 s", "rpc.grpc.public:IDLE_S", 60),
     ("Resources in one response", "4 MiB", "mesh.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
     ("Rules of intentions", "4 MiB", "mesh.envoy.resources:RESOURCE_BYTES_MAX", 4 * MIB),
     ("Errors that are", "4,096", "domain.mesh.config_entries.entry:META_ERROR_CHARS_MAX", 4096),

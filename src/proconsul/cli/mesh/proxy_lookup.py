@@ -68,6 +68,17 @@ def only_gateway(agent: Client, retry: StartupRetry, kind: str) -> dict[str, Any
     return found[0]
 
 
+def catalog_registration(agent: Client, node: str, proxy_id: str) -> dict[str, Any]:
+    """Returns a service in the catalog with what config entries add to it. Raises `CommandError`."""
+    listed = agent.get(f"/v1/catalog/node-services/{node}", {"merge-central-config": "true"}) or {}
+    for service in listed.get("Services") or ():
+        if service["ID"] == proxy_id:
+            return {"Kind": "", "Datacenter": listed["Node"]["Datacenter"], **service}
+    raise CommandError(
+        f"The catalog has no {proxy_id} on the node {node}: register it, or use a token that may read both"
+    )
+
+
 def registration(agent: Client, retry: StartupRetry, proxy_id: str) -> dict[str, Any]:
     """Returns a proxy or gateway with what config entries add to it. Raises `CommandError`."""
     path = f"/v1/agent/service/{proxy_id}"

@@ -10,11 +10,12 @@ import re
 import subprocess
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.mesh.proxy_lookup import catalog_registration
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.domain.catalog.types import CONNECT_PROXY, OUTBOUND_PORT
 from proconsul.mesh.envoy.settings import Settings
@@ -84,9 +85,7 @@ def run(flags: Parsed) -> None:
 
 def _registered_ports(client: Client, proxy_id: str, node: str) -> _Ports:
     if node:
-        listed = client.get(f"/v1/catalog/node-services/{node}", {"merge-central-config": "true"})
-        services = (listed or {}).get("Services") or ()
-        service: Any = next((row for row in services if row["ID"] == proxy_id), {})
+        service = catalog_registration(client, node, proxy_id)
     else:
         service = client.get(f"/v1/agent/service/{proxy_id}")
     if service.get("Kind") != CONNECT_PROXY:

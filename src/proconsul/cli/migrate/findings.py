@@ -31,7 +31,6 @@ from proconsul.state.tables import Tables
 from proconsul.util.address import Address
 from proconsul.util.errors import ConfigError
 from proconsul.util.steps import run_to_completion
-from proconsul.util.unsupported import DATAPLANE
 
 PROCONSUL = "proconsul"
 """Takes the place of the version of an agent that has been replaced already."""
@@ -160,12 +159,6 @@ class Findings(Struct):
 
     def _check_mesh(self, tables: Tables) -> None:
         for node, services in tables.services.items():
-            has_agent = any(
-                c.check_id == "serfHealth" for c in tables.checks.get(node, {}).values()
-            )
-            proxies = [f"service/{key} on {node}" for key, row in services.items() if row.kind]
-            if proxies and not has_agent:
-                self._lacks(DATAPLANE, proxies)
             self.obstacles += (
                 f"service/{key[:200]} on {node} could not be registered again: {problem}"
                 for key, row in services.items()

@@ -85,16 +85,16 @@ class Lookups:
         "_aliases",
         "_calls",
         "_settings",
-        "_token",
         "dependencies",
         "is_own",
         "now",
         "searched",
+        "token",
     )
 
     def __init__(self, calls: Calls, settings: DnsSettings, token: str, *, now: bool) -> None:
         self._calls, self._agent = calls, calls.agent
-        self._settings, self._token = settings, token
+        self._settings, self.token = settings, token
         self.now = now
         self.is_own = True
         """True if all results come from the state that `AgentCore.state_version` describes, or from views."""
@@ -136,7 +136,7 @@ class Lookups:
     async def _during_outage(self, request: o.ServiceSpecificRequest) -> ViewResponse | None:
         """Returns the last known instances if one is healthy. Only a server knows where to fail over to."""
         core, settings = self._agent.core, self._settings
-        if core.views is None or not core.acl.is_valid_during_outage(self._token):
+        if core.views is None or not core.acl.is_valid_during_outage(self.token):
             return None
         out = await core.views.read_during_outage(request, settings.max_stale_ns)
         if out is None or not any(
@@ -191,7 +191,7 @@ class Lookups:
         """Returns the fields that all requests have. The default datacenter is this one."""
         return {
             "datacenter": datacenter or self._settings.datacenter,
-            "token": self._token,
+            "token": self.token,
             "allow_stale": self._settings.options.allow_stale,
         }
 

@@ -76,9 +76,14 @@ class DnsServer:
         self._labels = (("node", settings.node_name),)
         self._cache = AnswerCache(self._agent, settings, self._token, self._rng, self._clock)
 
-    def handle(self, data: bytes, source_ip: str, tcp: bool) -> DnsOutcome:
-        """Returns the answer, None for no answer, or a coroutine that has to run as a task."""
-        if self._settings.options.allow_stale:
+    def handle(
+        self, data: bytes, source_ip: str, tcp: bool, token: str | None = None
+    ) -> DnsOutcome:
+        """Returns the answer, None for no answer, or a coroutine that has to run as a task.
+
+        `token` replaces the agent's. Only the answers for the agent's token are cached.
+        """
+        if self._settings.options.allow_stale and token is None:
             started = self._clock()
             kept = self._cache.get(data, tcp)
             if kept is not None:
@@ -101,10 +106,17 @@ class DnsServer:
             return dns.encode(message_id, _error_flags(flags, dns.FORMERR, QUERY), None)
         if message.question is None:
             return dns.encode(message_id, _reply_flags(flags, dns.REFUSED), None)
-        return self._route(data, message, message.question, source_ip, tcp)
+        token = self._token() if token is None else token
+        return self._route(data, message, message.question, source_ip, tcp, token)
 
     def _route(
-        self, data: bytes, message: dns.Message, question: dns.Question, source: str, tcp: bool
+        self,
+        data: bytes,
+        message: dns.Message,
+        question: dns.Question,
+        source: str,
+        tcp: bool,
+        token: str,
     ) -> DnsOutcome:
         settings = self._settings
         name = dns.lower(question.name)
@@ -118,20 +130,21 @@ class DnsServer:
                 return dns.encode(message.id, flags, question, compress=False)
             return self._recurse(data, message, question, tcp)
         work = self._resolve_pointer if is_reverse and not is_ours else self._resolve
-        lookups = Lookups(self._calls, settings, self._token(), now=True)
+        lookups = Lookups(self._calls, settings, token, now=True)
         request = DnsRequest(question, message.edns, tcp, source, lookups)
         try:
             if (answer := run_synchronously(work(data, message, request))) is not WOULD_WAIT:
                 return answer
         except MustWait:
             pass
-        lookups = Lookups(self._calls, settings, self._token(), now=False)
+        lookups = Lookups(self._calls, settings, token, now=False)
         return work(data, message, request._replace(lookups=lookups))
 
     async def _resolve(
         self, data: bytes, message: dns.Message, request: DnsRequest
     ) -> bytes | None:
-        if request.lookups.now or self._agent.state_version() is None:
+        is_shared = request.lookups.token == self._token()
+        if request.lookups.now or not is_shared or self._agent.state_version() is None:
             return await self._build_answer(data, message, request)
         key = question_key(data), request.tcp
         repeats = self._repeats.setdefault(key, _Repeats())
@@ -162,7 +175,7 @@ class DnsServer:
         self._record_time("consul.dns.domain_query", started)
         answer = self._encode(message, reply, is_global=is_global)
         is_current = request.lookups.is_own and version == self._cache.version()
-        if is_current and reply.rcode != dns.SERVFAIL:
+        if is_current and request.lookups.token == self._token() and reply.rcode != dns.SERVFAIL:
             views = request.lookups.dependencies
             self._cache.put(data, request.tcp, reply, answer, message.edns, views)
         return answer

@@ -21,7 +21,7 @@ from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical
 from proconsul.mesh.proxycfg.environment import ProtectedMachine, ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
-from proconsul.net.local_addresses import IpAddress, is_own, is_routable, parse_ip
+from proconsul.net.local_addresses import IpAddress, is_routable, parse_ip
 from proconsul.net.outbound import addresses_of
 from proconsul.util.address import HOST_CHARS_MAX, host_port, is_ip, is_resolvable
 from proconsul.util.gocase import go_lower
@@ -44,9 +44,8 @@ DestinationFilter = Callable[[str, Endpoints], Endpoints]
 
 def leads_to_admin(agent: ProxyEnvironment, inputs: ProxyInputs, host: str, port: int) -> bool:
     """Returns True, and notes it for the log, if an Envoy's admin interface is at the address."""
-    if agent.protected is None:
+    if agent.protected is None or (ports := agent.protected.admin_ports) is None:
         return False
-    ports = agent.protected.admin_ports
     if port in (inputs.get(_candidates, ports) or ()) and inputs.get(_is_admin, ports, host, port):
         inputs.leave_out(f"the address {host_port((host, port))}", REFUSAL)
         return True
@@ -81,7 +80,8 @@ class _Destinations:
         binds = () if gateway.kind == INGRESS_GATEWAY else binds_of(gateway)
         listeners = (*machine.listeners, *((bind.host, bind.port) for bind in binds))
         self._listeners = [(ip, port) for host, port in listeners if (ip := parse_ip(host))]
-        self._admin_ports = inputs.get(_candidates, machine.admin_ports) or frozenset()
+        admin = machine.admin_ports
+        self._admin_ports = (inputs.get(_candidates, admin) if admin else None) or frozenset()
         self._ports = self._admin_ports | {port for _, port in listeners}
 
     def permitted(self, service: str, endpoints: Endpoints) -> Endpoints:
@@ -121,10 +121,13 @@ class _Destinations:
             self._inputs.leave_out(part, _UNROUTED)
             return False
         bound = [address for address, bound_port in self._listeners if bound_port == port]
-        if any(address == ip or (address.is_unspecified and is_own(ip)) for address in bound):
+        if any(
+            address == ip or (address.is_unspecified and self._machine.has_address(ip))
+            for address in bound
+        ):
             self._inputs.leave_out(part, "the gateway or its agent listens there")
             return False
-        if port not in self._admin_ports or not is_own(ip):
+        if port not in self._admin_ports or not self._machine.has_address(ip):
             return True
         with self._inputs.section(part) as section:
             section.value = not leads_to_admin(self._agent, self._inputs, host, port)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from proconsul.domain.catalog.types import ExposePath, NodeService
 from proconsul.mesh.admin_ports import AdminPorts
+from proconsul.net.local_addresses import IpAddress, is_own
 from proconsul.util.address import Address
 
 
@@ -14,11 +15,13 @@ from proconsul.util.address import Address
 class ProtectedMachine:
     """The parts of the agent's machine to which a service's token must not lead a proxy."""
 
-    admin_ports: AdminPorts
+    admin_ports: AdminPorts | None
+    """None for a proxy on another machine, whose ports cannot be probed."""
     listeners: tuple[Address, ...]
     """The addresses on which the agent listens."""
     trusted_services: Callable[[], Iterable[NodeService]]
     """Returns the instances that gateways may reach although their addresses are not routable."""
+    has_address: Callable[[IpAddress], bool] = is_own
 
 
 @dataclass(frozen=True, slots=True)

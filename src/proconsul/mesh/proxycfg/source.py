@@ -1,4 +1,4 @@
-"""The Envoy resources of the proxies that are registered with this agent, kept up to date.
+"""The Envoy resources of the proxies of one node, kept up to date.
 
 Importing this module loads Envoy's types, which take several MB: load it with the first proxy.
 """
@@ -151,7 +151,7 @@ class _ReadingToken:
 
 
 class ProxySource:
-    """Computes the configuration of each proxy of this agent."""
+    """Computes the configuration of each proxy in a registry."""
 
     def __init__(
         self,
@@ -160,12 +160,13 @@ class ProxySource:
         registry: ProxyRegistry,
         default_token: Callable[[], str],
         authorizer: Callable[[str], Awaitable[Authorizer]],
+        shared: SharedParts | None = None,
     ) -> None:
         """`default_token` reads for proxies that were registered without a token. `authorizer` says what
-        the token that an Envoy shows may do."""
+        the token that an Envoy shows may do. Sources with the same `shared` reuse each other's resources."""
         self._environment, self._registry = environment, registry
         self._default_token, self._authorizer = default_token, authorizer
-        self._shared = SharedParts()
+        self._shared = SharedParts() if shared is None else shared
         self._standby = Standby(queries, registry, self._registered_token, self._refresh)
 
     async def run(self) -> None:
@@ -178,14 +179,15 @@ class ProxySource:
             await run_steps(state.inputs.compute(state.token, collecting))
 
     async def watch(
-        self, proxy_id: str, token: str, naming_domain: str = ""
+        self, proxy_id: str, token: str, naming_domain: str = "", *, stands_by: bool = True
     ) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
+        With `stands_by`, the inputs stay current for the next Envoy.
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
         proxy = await self._authorize(proxy_id, token)
-        with self._standby.lend(proxy, token or self._default_token()) as state:
+        with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
             state.inputs.envoy_domain = naming_domain
             async with aclosing(self._follow(proxy_id, token, state)) as configurations:
                 async for resources in configurations:

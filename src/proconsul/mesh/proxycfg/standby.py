@@ -77,8 +77,8 @@ class Standby:
         return proxy.kind, proxy.service, proxy.proxy.destination_service_name, token
 
     @contextmanager
-    def lend(self, proxy: NodeService, envoy_token: str) -> Iterator[ProxyState]:
-        """Gives an authorized stream the proxy's state, or an empty one, and takes it back afterwards."""
+    def lend(self, proxy: NodeService, envoy_token: str, *, returns: bool) -> Iterator[ProxyState]:
+        """Gives an authorized stream the proxy's state, or an empty one. It is kept if it `returns`."""
         state = self._new_state(proxy)
         if proxy.id in self._kept:
             kept, task = self._kept.pop(proxy.id)
@@ -92,7 +92,7 @@ class Standby:
             yield state
         finally:
             self._streams -= Counter([proxy.id])
-            if proxy.id in self._streams or self._scope.closed:
+            if not returns or proxy.id in self._streams or self._scope.closed:
                 state.inputs.close()
             else:
                 self._keep(proxy.id, state)

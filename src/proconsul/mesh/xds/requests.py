@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from google.protobuf.message import DecodeError
 
 from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.proto import xds_pb2
 from proconsul.util.errors import WireError
 
+METADATA_MAX = 256
+"""How many entries of a node's metadata are searched for its name."""
 
-def decode_request(data: bytes) -> tuple[str, DeltaRequest]:
-    """Returns the node's id ("" if the request has none) and the request. Raises `WireError`."""
+
+class ProxyId(NamedTuple):
+    """The name by which an Envoy asks for its configuration. Only its first request needs one."""
+
+    service_id: str = ""
+    node: str = ""
+    """The node in the catalog. It is empty for a proxy of the agent that gets the request."""
+
+
+def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
+    """Returns the sender and its request. Raises `WireError`."""
     try:
         message = xds_pb2.DeltaRequest.FromString(data)
     except DecodeError as error:
@@ -20,7 +33,9 @@ def decode_request(data: bytes) -> tuple[str, DeltaRequest]:
     counts = len(message.subscribe) + len(added), len(message.unsubscribe) + len(removed)
     if max(*counts, len(message.versions)) > NAMES_MAX:
         raise WireError(f"more than {NAMES_MAX} names in one discovery request")
-    return message.node.name, DeltaRequest(
+    metadata = message.node.metadata.entries[:METADATA_MAX]
+    node = next((row.value.string_value for row in metadata if row.key == "node_name"), "")
+    return ProxyId(message.node.id, node), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

@@ -15,10 +15,10 @@ from functools import partial
 
 from envoy.service.discovery.v3 import discovery_pb2
 
-from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.mesh.envoy.errors import ProxyDeniedError, ProxyShedError, UnknownProxyError
 from proconsul.mesh.envoy.names import trust_domain_of
 from proconsul.mesh.envoy.resources import ResourceSet, encode
-from proconsul.mesh.xds.requests import decode_request
+from proconsul.mesh.xds.requests import ProxyId, decode_request
 from proconsul.mesh.xds.stream_slots import StreamSlots
 from proconsul.mesh.xds.subscriptions import (
     DeltaRequest,
@@ -26,7 +26,7 @@ from proconsul.mesh.xds.subscriptions import (
     Subscriptions,
     XdsNack,
 )
-from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
+from proconsul.rpc.grpc.call import STALL_S, GrpcCall, GrpcError, Status
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
@@ -38,10 +38,10 @@ from proconsul.util.errors import WireError
 log = logging.getLogger("proconsul.envoy")
 
 REQUEST_BYTES_MAX = 4 << 20
-FIRST_REQUEST_S_MAX = 3.0
-"""How long the first request may take. Envoy sends it together with the stream's headers."""
+FIRST_REQUEST_S_MAX = 10.0
+"""How long a large first request may take, while others wait for its slot."""
 FIRST_REQUESTS_MAX, FIRST_REQUESTS_OF_CLIENT = 8, 2
-"""How many first requests are read concurrently. Each may have 4 MB."""
+"""How many large first requests are read concurrently. Each may have 4 MB."""
 NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
 """The memory for the names that one stream subscribes to, and for those of all streams."""
 FEW_NAMES_BYTES = 256 * 1024
@@ -51,12 +51,13 @@ LARGE_RESPONSE_WAIT_S = 0.05
 """How long a large response waits for the previous one, whose reader may be slow."""
 _LOGGED_CHARS_MAX = 4096
 
-ResourceWatch = Callable[[str, str, str], AsyncGenerator[ResourceSet, None]]
+ResourceWatch = Callable[[str, str, str, str], AsyncGenerator[ResourceSet, None]]
 """Yields the resources of a proxy, by its id and the token of its Envoy, whenever they change.
 
 The third argument is the trust domain in the names of the clusters that Envoy already has, or "".
+The fourth is the node that Envoy names, or "".
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
-less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or later. It
+less for the removal of the rest. Raises the errors of `envoy.errors`, immediately or later. It
 is closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
 """
 
@@ -139,8 +140,7 @@ class XdsStream:
 
     async def _serve(self) -> None:
         client.set(("xds", self._call.peer.address[0], self._call.token))
-        async with self._shared.first_requests.slot():
-            self._proxy_id, first = await _decode(await self._first_request())
+        (self._proxy_id, node), first = await self._first_request()
         if not self._proxy_id:
             raise WireError("the first request has no node id (the proxy's)")
         self._call.subject = self._proxy_id
@@ -148,7 +148,9 @@ class XdsStream:
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
                 _ = scope.spawn("requests", self._read(first))
-                _ = scope.spawn("resources", self._follow(trust_domain_of(first.initial_versions)))
+                _ = scope.spawn(
+                    "resources", self._follow(trust_domain_of(first.initial_versions), node)
+                )
                 del first  # it may have megabytes
                 await self._send()
         finally:
@@ -162,7 +164,7 @@ class XdsStream:
         """Raises `GrpcError` if the token may not act for any proxy. Nothing is read from a denied peer."""
         try:
             async with contextlib.aclosing(
-                self._shared.watch("", self._call.token, "")
+                self._shared.watch("", self._call.token, "", "")
             ) as watching:
                 await anext(watching, None)
         except ProxyDeniedError as error:
@@ -170,11 +172,15 @@ class XdsStream:
         except UnknownProxyError:
             pass
 
-    async def _first_request(self) -> bytes:
+    async def _first_request(self) -> tuple[ProxyId, DeltaRequest]:
+        """A small request has a generous deadline, because it is late when this process is short of CPU."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FIRST_REQUEST_S_MAX):
+            async with asyncio.timeout(STALL_S), contextlib.AsyncExitStack() as limits:
+                if (await self._call.next_size() or 0) > LARGE_MESSAGE_BYTES:
+                    await limits.enter_async_context(self._shared.first_requests.slot())
+                    await limits.enter_async_context(asyncio.timeout(FIRST_REQUEST_S_MAX))
                 if (first := await self._call.receive(REQUEST_BYTES_MAX)) is not None:
-                    return first
+                    return await _decode(first)
         raise GrpcError(Status.DEADLINE_EXCEEDED, "no request came")
 
     def _finish(self, status: Status, reason: str) -> None:
@@ -225,10 +231,10 @@ class XdsStream:
             ", ".join(refusal.names[:10])[:_LOGGED_CHARS_MAX],
         )
 
-    async def _follow(self, naming_domain: str) -> None:
+    async def _follow(self, naming_domain: str, node: str) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy reconnects later."""
         try:
-            watching = self._shared.watch(self._proxy_id, self._call.token, naming_domain)
+            watching = self._shared.watch(self._proxy_id, self._call.token, naming_domain, node)
             async with contextlib.aclosing(watching):
                 async for resources in watching:
                     self._subscriptions.update(resources)
@@ -243,6 +249,8 @@ class XdsStream:
             self._finish(Status.NOT_FOUND, str(error))
         except ProxyDeniedError as error:
             self._finish(Status.PERMISSION_DENIED, str(error))
+        except ProxyShedError as error:
+            self._finish(Status.RESOURCE_EXHAUSTED, str(error))
         except Exception as error:
             log.exception("configuration of proxy %s failed", self._proxy_id)
             self._finish(Status.INTERNAL, f"{type(error).__name__}: {error}")
@@ -269,7 +277,7 @@ class XdsStream:
             await self._call.send(_encode(response))
 
 
-async def _decode(data: bytes) -> tuple[str, DeltaRequest]:
+async def _decode(data: bytes) -> tuple[ProxyId, DeltaRequest]:
     if len(data) > LARGE_MESSAGE_BYTES:
         return await compute(decode_request, data)
     return decode_request(data)

@@ -40,10 +40,12 @@ class Status(IntEnum):
     NOT_FOUND = 5
     PERMISSION_DENIED = 7
     RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
     ABORTED = 10
     UNIMPLEMENTED = 12
     INTERNAL = 13
     UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
 
 
 class GrpcError(ProconsulError):
@@ -87,15 +89,21 @@ class GrpcCall:
         self._arrived = asyncio.Event()
         self._has_headers = self._has_ended = False
 
-    async def receive(
-        self, bytes_max: int, too_large: Status = Status.RESOURCE_EXHAUSTED
-    ) -> bytes | None:
-        """Returns the next request, or None after the last. It has no deadline. Raises `GrpcError`."""
+    async def next_size(self) -> int | None:
+        """Waits for the next request to begin, and returns its size in bytes, or None after the last."""
         self.client = client.get()
         if not await self._buffer(1):
             return None
         await self._buffer(PREFIX_BYTES)
-        if (end := PREFIX_BYTES + int.from_bytes(self.unread[1:PREFIX_BYTES])) > bytes_max:
+        return int.from_bytes(self.unread[1:PREFIX_BYTES])
+
+    async def receive(
+        self, bytes_max: int, too_large: Status = Status.RESOURCE_EXHAUSTED
+    ) -> bytes | None:
+        """Returns the next request, or None after the last. It has no deadline. Raises `GrpcError`."""
+        if (size := await self.next_size()) is None:
+            return None
+        if (end := PREFIX_BYTES + size) > bytes_max:
             raise GrpcError(too_large, f"request exceeds {bytes_max} bytes")
         if self.unread[0] or not await self._buffer(end):
             raise GrpcError(Status.INVALID_ARGUMENT, "send whole, uncompressed messages")

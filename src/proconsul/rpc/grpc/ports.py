@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -12,6 +13,8 @@ from proconsul.net.stream import PushStream
 from proconsul.net.tcp import TcpStream
 from proconsul.net.tcp_server import TcpServer, set_permissions
 from proconsul.net.tls import server_handshake
+from proconsul.runtime.clients import counted
+from proconsul.runtime.open_files import AGENT_FILES
 from proconsul.settings.http import UnixSockets
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
@@ -19,7 +22,9 @@ from proconsul.util.errors import ConfigError
 HANDSHAKE_S = 10.0
 """The time for the TLS handshake and the first byte of HTTP/2."""
 CONNECTIONS_MAX = 2100
-"""The limit for each listener, so that idle connections cannot use up the agent's file descriptors."""
+"""Idle connections must not use up the agent's file descriptors. Each proxy in the catalog adds two."""
+CONNECTIONS_OF_CLIENT = 200
+"""The second half of the connections is reserved for addresses that have fewer than this."""
 _OTHER_WILDCARD = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
 
@@ -27,9 +32,17 @@ class GrpcPorts:
     """Accepts connections, and passes each to `serve` once the peer has sent something."""
 
     def __init__(
-        self, serve: Callable[[PushStream], Awaitable[None]], sockets: UnixSockets
+        self,
+        serve: Callable[[PushStream], Awaitable[None]],
+        sockets: UnixSockets,
+        catalog_proxies: Callable[[], int] = lambda: 0,
     ) -> None:
         self._serve, self._sockets = serve, sockets
+        self._catalog_proxies, self._open_count, self._of_clients = (
+            catalog_proxies,
+            0,
+            Counter[str](),
+        )
         self._listeners: list[TcpServer] = []
         self._implied: dict[tuple[str, int] | str, TcpServer] = {}
         """The listeners of the other address family, which the configuration may name as well."""
@@ -55,7 +68,7 @@ class GrpcPorts:
         self, address: tuple[str, int] | str, tls: Callable[[], ssl.SSLContext] | None
     ) -> TcpServer:
         listener = TcpServer(
-            partial(self._accept, tls), name="grpc", max_connections=CONNECTIONS_MAX
+            partial(self._accept, tls), name="grpc", max_connections=AGENT_FILES // 2
         )
         self._listeners.append(listener)
         try:
@@ -79,6 +92,20 @@ class GrpcPorts:
             await listener.aclose()
 
     async def _accept(self, tls: Callable[[], ssl.SSLContext] | None, tcp: TcpStream) -> None:
+        host, limit = tcp.peer.address[0], CONNECTIONS_MAX + 2 * self._catalog_proxies()
+        if self._open_count >= (
+            limit if self._of_clients[host] < CONNECTIONS_OF_CLIENT else limit // 2
+        ):
+            tcp.abort()
+            return
+        self._open_count += 1
+        try:
+            with counted(self._of_clients, host):
+                await self._greet(tls, tcp)
+        finally:
+            self._open_count -= 1
+
+    async def _greet(self, tls: Callable[[], ssl.SSLContext] | None, tcp: TcpStream) -> None:
         deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
         stream = await server_handshake(tcp, tls(), deadline=deadline) if tls else tcp
         try:

@@ -71,8 +71,8 @@ class GrpcRouter:
         self,
         methods: Iterable[GrpcMethod],
         missing: Mapping[str, str],
-        admit: Callable[[GrpcCall], None],
-        audit: Callable[[GrpcCall, ProconsulError], None],
+        admit: Callable[[GrpcCall], None] = lambda _: None,
+        audit: Callable[[GrpcCall, ProconsulError], None] = lambda *_: None,
     ) -> None:
         """`missing` explains the methods that we lack, by the first matching prefix of their path.
 

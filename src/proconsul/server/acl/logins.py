@@ -15,7 +15,12 @@ from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import has_links
-from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
+from proconsul.domain.errors import (
+    AclNotFoundError,
+    DomainError,
+    NoBindingError,
+    PermissionDeniedError,
+)
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
@@ -49,8 +54,8 @@ class Logins:
             if not self._method(method.name).is_same(method):
                 raise RequestError("the auth method was changed during the login: log in again")
             if not has_links(token):
-                raise PermissionDeniedError(
-                    f"no binding rule of the auth method {method.name} grants anything to this identity"
+                raise NoBindingError(
+                    f"of the auth method {method.name} grants anything to this identity"
                 )
             token = replace(
                 token,

@@ -145,6 +145,15 @@ class CatalogQueries:
         """A service of a node; both names in any case of letters, as writes find them."""
         return self._tables().service(node, service_id)
 
+    def watch_instance(self, node: str, service_id: str) -> QueryResult[NodeService | None]:
+        """A service of a node. The watch fires for any service of that node."""
+        index, watch = self._index_and_watch((SERVICES,), ("node-services", go_lower(node)))
+        return QueryResult(index, self.instance(node, service_id), watch)
+
+    def count_proxies(self) -> int:
+        """The number of sidecars and gateways."""
+        return sum(len(rows) for kind, rows in self._tables().service_kinds.items() if kind)
+
     def count_of_kind(self, kind: str) -> int:
         """The number of instances of a kind, such as mesh gateways."""
         return len(self._tables().service_kinds.get(kind, ()))

@@ -58,7 +58,12 @@ class Machine(AdminPorts):
         return self.names.get(name) or [socket.inet_ntoa(socket.inet_aton(name))]
 
     def serve(self, kind: str, *addresses: Address, own: str = OWN, **proxy: object) -> None:
-        protected = ProtectedMachine(self, (("0.0.0.0", 8500), (own, 8300)), lambda: self.trusted)
+        protected = ProtectedMachine(
+            self,
+            (("0.0.0.0", 8500), (own, 8300)),
+            lambda: self.trusted,
+            lambda ip: ip.is_loopback or str(ip) == OWN,
+        )
         agent = Agent(
             self._scope, dataclasses.replace(ENVIRONMENT, address=own, protected=protected)
         )
@@ -116,7 +121,6 @@ async def machine(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Machine]:
     async with TaskScope("proxies") as scope:
         machine = Machine(scope)
         monkeypatch.setattr(destinations, "addresses_of", machine.resolve)
-        monkeypatch.setattr(destinations, "is_own", lambda ip: ip.is_loopback or str(ip) == OWN)
         yield machine
 
 

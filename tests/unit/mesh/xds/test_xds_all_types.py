@@ -60,7 +60,9 @@ async def test_destinations_come_before_what_leads_there_and_go_after_it(
     renewed = TestAuthority(tmp_path).issue("renewed", ["web.example"])
     targets: asyncio.Queue[ResourceSet] = asyncio.Queue()
 
-    async def watch(proxy_id: str, _token: str, _domain: str) -> AsyncGenerator[ResourceSet, None]:
+    async def watch(
+        proxy_id: str, _token: str, _domain: str, _node: str
+    ) -> AsyncGenerator[ResourceSet, None]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")
         while True:

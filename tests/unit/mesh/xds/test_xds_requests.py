@@ -28,7 +28,7 @@ def message() -> discovery_pb2.DeltaDiscoveryRequest:
 
 def test_all_fields_that_we_use_are_decoded() -> None:
     assert decode_request(message().SerializeToString()) == (
-        "gw",
+        ("gw", ""),
         DeltaRequest("t", ("a", "b" * 300, "d"), ("c", "e"), {"v": "1", "w": "2"}, "n", "no"),
     )
 

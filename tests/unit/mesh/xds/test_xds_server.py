@@ -38,7 +38,7 @@ class Source:
         self.token = ""
 
     async def watch(
-        self, proxy_id: str, token: str, _domain: str
+        self, proxy_id: str, token: str, _domain: str, _node: str
     ) -> AsyncGenerator[ResourceSet, None]:
         self.token = token
         if "denied" in {proxy_id, token}:
@@ -107,7 +107,7 @@ async def test_a_connection_without_a_stream_is_closed(
     sent: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proconsul.rpc.grpc.ports.HANDSHAKE_S", 0.5)
-    monkeypatch.setattr("proconsul.mesh.xds.server.IDLE_S", 0.5)
+    monkeypatch.setattr("proconsul.rpc.grpc.public.IDLE_S", 0.5)
     async with xds_server() as (server, _, _):
         reader, writer = await asyncio.open_connection("127.0.0.1", server.ports[0])
         writer.write(sent)
@@ -228,17 +228,30 @@ async def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
         assert all(proxy.cancel() for proxy in proxies), "they were still connected"
 
 
-async def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_late_first_request_neither_fails_nor_delays_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_MAX", 1)
-    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.3)
+    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.0)
     async with xds_server() as (server, _, dial):
-        silent = dial()
-        await until(lambda: server.streams == 1)
-        proxy = dial()
-        await proxy.write(request(proxy_id="gw"))
-        assert (await proxy.read()).type_url == CLUSTER
-        assert server.streams == 1  # the silent one had to go first
-        assert (await status_of(silent))[0] is grpc.StatusCode.DEADLINE_EXCEEDED
+        proxies = [dial() for _ in range(200)]
+        await until(lambda: server.streams == 200)
+        for proxy in reversed(proxies):
+            await proxy.write(request(proxy_id="gw"))
+            assert (await proxy.read()).type_url == CLUSTER
+
+
+async def test_large_first_requests_are_read_a_few_at_a_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_MAX", 1)
+    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.0)
+    async with xds_server() as (server, _, dial):
+        async with server.shared.first_requests.slot():
+            large = dial([request(proxy_id="gw", resource_names_subscribe=["a" * 300_000])])
+            assert (await dial([request(proxy_id="unknown")]).code()) is grpc.StatusCode.NOT_FOUND
+            await until(lambda: server.streams == 1)
+        assert (await status_of(large))[0] is grpc.StatusCode.DEADLINE_EXCEEDED
 
 
 async def test_port_in_use_is_an_error_that_names_it() -> None:

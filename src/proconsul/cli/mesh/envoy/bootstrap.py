@@ -76,6 +76,8 @@ class Bootstrap:
     """The service that the proxy represents. Like `datacenter`, it is empty if unknown."""
     datacenter: str = ""
     has_deprecated_tags: bool = True
+    node_name: str = ""
+    """The proxy's node in the catalog, if it has no agent."""
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
@@ -87,7 +89,8 @@ class Bootstrap:
             "node": {
                 "cluster": self.cluster,
                 "id": self.proxy_id,
-                "metadata": {"namespace": "default"},
+                "metadata": {"namespace": "default"}
+                | ({"node_name": self.node_name} if self.node_name else {}),
                 # Envoy keeps statistics by zone only if it is in one.
                 "locality": {"zone": self.datacenter},
             },

@@ -41,6 +41,7 @@ from proconsul.cli.mesh.envoy.settings import configured
 from proconsul.cli.mesh.envoy.template import TEMPLATE_SETTING, from_template
 from proconsul.cli.mesh.proxy_lookup import (
     SIDECAR_KIND,
+    catalog_registration,
     only_gateway,
     proxy_flags,
     registration,
@@ -141,7 +142,10 @@ def command() -> Command:
             "omit-deprecated-tags",
             "Tag statistics only with consul.destination.service and the like, not also with consul.service.",
         ),
-        string_flag("node-name", "Not supported: the proxy must be registered with the agent."),
+        string_flag(
+            "node-name",
+            "Looks up -proxy-id on this node of the catalog. -grpc-addr must be a server.",
+        ),
         *PROMETHEUS_FLAGS,
         *CLIENT_FLAGS,
         NAMESPACE_FLAG,
@@ -195,7 +199,12 @@ class _Envoy:
         service: dict[str, Any] = {"Kind": kind or SIDECAR_KIND}
         if not self._flags["no-central-config"]:
             self._log(f"Reading the registration of {self._proxy_id}")
-            service = registration(self._agent, self._retry, self._proxy_id)
+            if node := self._flags["node-name"]:
+                service = self._retry.call(
+                    lambda: catalog_registration(self._agent, node, self._proxy_id)
+                )
+            else:
+                service = registration(self._agent, self._retry, self._proxy_id)
             if not self._agent.settings.token and _has_acls(self._agent):
                 sys.stderr.write(
                     "==> No ACL token was provided to Envoy, so it acts with the agent's default token:"
@@ -226,8 +235,10 @@ class _Envoy:
             sys.stderr.write(f"[DEBUG] {step}\n")
 
     def _validate(self) -> None:
-        if self._flags["node-name"]:
-            raise CommandError(f"-node-name: {unsupported.DATAPLANE} without this flag")
+        if self._flags["node-name"] and (self._flags["register"] or not self._proxy_id):
+            raise CommandError(
+                "'-node-name' requires '-proxy-id', and cannot be used with '-register'"
+            )
         if self._gateway == "api":
             raise CommandError(unsupported.API_GATEWAY)
         if self._flags["mesh-gateway"]:
@@ -318,6 +329,7 @@ class _Envoy:
         admin, _, admin_socket = self._flags["admin-bind"].partition("unix://")
         return Bootstrap(
             proxy_id=self._proxy_id,
+            node_name=self._flags["node-name"],
             cluster=destination or self._service or self._proxy_id,
             service=destination or service.get("Service") or self._service,
             datacenter=service.get("Datacenter") or "",

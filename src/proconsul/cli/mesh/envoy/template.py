@@ -77,7 +77,7 @@ def _fields(bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
         "TracingConfigJSON": section("tracing"),
         "Namespace": "",
         "Partition": "",
-        "NodeName": "",
+        "NodeName": bootstrap.node_name,
         "StaticSecretsJSON": "",
         "ProxySourceService": _escaped(bootstrap.service),
         "Datacenter": bootstrap.datacenter,

@@ -191,7 +191,7 @@ def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
         (["-mesh-gateway", "-gateway=mesh"], "deprecated"),
         (["-no-central-config"], "No proxy ID specified"),
         (["-gateway=api"], "The API gateway is not supported"),
-        (["-proxy-id=p", "-node-name=n"], "consul-dataplane"),
+        (["-sidecar-for=p", "-node-name=n"], "requires '-proxy-id'"),
         (["-prometheus-cert-file=c"], "Must provide a CA"),
         (["-prometheus-backend-port=x"], "is not a port"),
         (

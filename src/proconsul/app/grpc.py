@@ -1,0 +1,153 @@
+"""Serves `ports.grpc` and `ports.grpc_tls`: xDS on every agent, and the public services on servers.
+
+HTTP/2 and protobuf are loaded for the first connection. Envoy's types take tens of MB, so they are loaded
+only for the first proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import aclosing
+from contextvars import Context
+from functools import cached_property
+from typing import TYPE_CHECKING, cast
+
+from proconsul.agent.agent import Agent
+from proconsul.app.secure_ports import SecurePorts
+from proconsul.net.stream import PushStream
+from proconsul.rpc.grpc.ports import GrpcPorts, format_address
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import load
+from proconsul.settings.agent import AgentConfig
+from proconsul.util.errors import ConfigError
+
+if TYPE_CHECKING:
+    from proconsul.app.dns import DnsInterface
+    from proconsul.app.server import Server
+    from proconsul.app.server_core import ServerCore
+    from proconsul.audit.calls import RpcAudit
+    from proconsul.mesh.dataplane.balancing import Balancer
+    from proconsul.mesh.xds.server import XdsServer
+    from proconsul.rpc.grpc.call import GrpcCall
+    from proconsul.rpc.grpc.public import PublicServer
+
+log = logging.getLogger("proconsul.agent")
+
+
+class GrpcInterface:
+    """The gRPC listeners of an agent. They close with `scope`. A server needs `dns`."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        config: AgentConfig,
+        secure: SecurePorts | None,
+        dns: DnsInterface | None,
+        audit: RpcAudit | None,
+        scope: TaskScope,
+    ) -> None:
+        self._agent, self._config, self._scope = agent, config, scope
+        self._secure, self._dns, self._audit = secure, dns, audit
+        self._xds: XdsServer | None = None
+        self._has_stream = False
+        self._has_tried, self._changed, self._xds_ready = (
+            asyncio.Event(),
+            asyncio.Event(),
+            asyncio.Event(),
+        )
+
+    async def start(self) -> None:
+        """Returns when the ports are open. A port that is taken is logged, and tried again."""
+        _ = self._scope.supervise("grpc", self._listen)
+        _ = self._scope.supervise("xds", self._start_xds)
+        await self._has_tried.wait()
+
+    async def _listen(self) -> None:
+        config = self._config
+        proxies = self._server.store.catalog.count_proxies if config.server else lambda: 0
+        plain, with_tls = config.addresses.grpc, config.addresses.grpc_tls
+        async with aclosing(GrpcPorts(self._serve, config.unix_sockets, proxies)) as ports:
+            try:
+                if self._secure is not None:
+                    await _listen_with_tls(ports, config, self._secure)
+                for address in plain:
+                    await ports.listen(address)
+            finally:
+                self._has_tried.set()
+            addresses = ", ".join(map(format_address, (*plain, *with_tls)))
+            log.info(
+                "Started gRPC server: addresses=%s tls=%s",
+                addresses,
+                bool(self._secure and with_tls),
+            )
+            await asyncio.Event().wait()
+
+    async def _serve(self, stream: PushStream) -> None:
+        await load("proconsul.rpc.grpc.public")
+        if self._config.server:
+            await load("proconsul.mesh.dataplane.services")
+        await self._public.serve(stream)
+
+    async def _serve_xds(self, call: GrpcCall) -> None:
+        self._has_stream = True
+        self._changed.set()
+        await self._xds_ready.wait()
+        assert self._xds is not None
+        await self._xds.handle(call)
+
+    async def _start_xds(self) -> None:
+        """Waits for a stream, or until a proxy is registered, whose inputs have to survive an outage."""
+        local = self._agent.local
+        unsubscribe = local.subscribe(self._changed.set)
+        try:
+            while not (self._has_stream or any(row.kind for row in local.services().values())):
+                self._changed.clear()
+                await self._changed.wait()
+        finally:
+            unsubscribe()
+        await load("proconsul.app.xds")
+        from proconsul.app.xds import start_xds
+
+        catalog = (self._server, self._balancer) if self._config.server else None
+        self._xds = start_xds(self._agent, self._config, self._audit, self._scope, catalog)
+        self._xds_ready.set()
+
+    @property
+    def _server(self) -> Server:
+        return cast("ServerCore", self._agent.core).server
+
+    @cached_property
+    def _balancer(self) -> Balancer:
+        from proconsul.mesh.dataplane.balancing import Balancer
+
+        balancer = Balancer(self._server.context, self._server.ready_servers)
+        _ = Context().run(self._scope.supervise, "xds-balancing", balancer.run)
+        return balancer
+
+    @cached_property
+    def _public(self) -> PublicServer:
+        from proconsul.rpc.grpc.public import DELTA_ADS, PublicServer
+        from proconsul.rpc.grpc.service import GrpcMethod
+
+        methods = [GrpcMethod(DELTA_ADS, self._serve_xds)]
+        if self._config.server and self._dns is not None:
+            from proconsul.mesh.dataplane.calls import PublicCalls
+            from proconsul.mesh.dataplane.services import PublicServices
+
+            server = self._server
+            calls = PublicCalls(
+                server.context, server.routes, server.acl, self._agent.core.rpc, self._audit
+            )
+            methods += PublicServices(calls, self._balancer, self._dns.resolve).methods()
+        return PublicServer(methods, self._config.performance)
+
+
+async def _listen_with_tls(ports: GrpcPorts, config: AgentConfig, secure: SecurePorts) -> None:
+    for address in config.addresses.grpc_tls:
+        try:
+            await ports.listen(address, secure.grpc)
+        except ConfigError as error:
+            if config.grpc_tls_is_explicit:
+                raise
+            log.warning("%s", error)

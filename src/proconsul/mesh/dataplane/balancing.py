@@ -1,0 +1,99 @@
+"""Spreads the xDS streams of proxies without agents over the servers.
+
+consul-dataplane changes servers when a stream ends with `RESOURCE_EXHAUSTED`. As in Consul, a server keeps
+its share of all proxies plus 10%. Unlike Consul, it refuses no stream for that reason: after a crash the
+share is too small until gossip notices, and some proxies can reach only one server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from fractions import Fraction
+from itertools import islice
+from typing import NamedTuple
+
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.runtime.wakeup import Signal
+from proconsul.server.context import ServerContext
+
+INTERVAL_S = 1.0
+MARGIN = Fraction(11, 10)
+SHED_MAX = 10
+"""The most streams that are shed in one interval. Another server has to compute each of them."""
+SETTLE_S = 15.0
+"""A younger stream is never shed. It is longer than gossip needs to notice that a server has failed."""
+PINNED_S = 600.0
+"""A proxy that returns after it was shed may stay for this long."""
+STALE_S = 15.0
+"""A server that has not heard from a leader for this long sheds all streams, since it misses changes."""
+
+Shed = Callable[[str], None]
+
+
+class _Stream(NamedTuple):
+    proxy: Hashable
+    began: float
+
+
+class Balancer:
+    """Knows the ready servers of this datacenter, and the streams of this one."""
+
+    def __init__(
+        self, context: ServerContext, ready_servers: Callable[[], list[ServerMeta]]
+    ) -> None:
+        self._context, self._ready_servers = context, ready_servers
+        self._clock = asyncio.get_running_loop().time
+        self._streams: dict[Shed, _Stream] = {}
+        self._pinned: dict[Hashable, float] = {}
+        """The time until which each proxy may stay."""
+        self._last_contact = self._clock()
+        self.servers = ready_servers()
+        self.servers_changed = Signal()
+
+    @contextmanager
+    def serving(self, proxy: Hashable, shed: Shed) -> Iterator[None]:
+        """Counts a stream. `shed(reason)` is called at most once, and must end it."""
+        self._streams[shed] = _Stream(proxy, self._clock())
+        try:
+            yield
+        finally:
+            self._streams.pop(shed, None)
+
+    async def run(self) -> None:
+        """Follows the servers and sheds streams, until it is cancelled."""
+        while True:
+            if (servers := self._ready_servers()) != self.servers:
+                self.servers = servers
+                self.servers_changed.fire()
+            self._balance(self._clock())
+            await asyncio.sleep(INTERVAL_S)
+
+    def _balance(self, now: float) -> None:
+        context = self._context
+        share = math.ceil(
+            context.store.catalog.count_proxies() * MARGIN / max(len(self.servers), 1)
+        )
+        context.metrics.gauge("consul.xds.server.idealStreamsMax", share)
+        self._pinned = {proxy: until for proxy, until in self._pinned.items() if until > now}
+        if context.contact()[0] and not context.stall.is_behind:
+            self._last_contact = now
+        if now - self._last_contact > STALE_S:
+            self._pinned.clear()
+            self._shed(SHED_MAX, "this server does not follow a leader, please try another", now)
+        elif len(self.servers) > 1 and context.config.performance.enable_xds_load_balancing:
+            excess = max(len(self._streams) - share, 0)
+            self._shed(excess, "this server has too many xDS streams open, please try another", now)
+
+    def _shed(self, count: int, reason: str, now: float) -> None:
+        movable = (
+            shed
+            for shed, stream in self._streams.items()
+            if now - stream.began >= SETTLE_S and stream.proxy not in self._pinned
+        )
+        for shed in list(islice(movable, min(count, SHED_MAX))):
+            self._pinned[self._streams.pop(shed).proxy] = now + PINNED_S
+            self._context.metrics.incr("consul.xds.server.streamDrained")
+            shed(reason)

@@ -1,0 +1,44 @@
+"""Serves the connections of `ports.grpc` and `ports.grpc_tls`, which Consul calls external or public."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import nullcontext
+
+from proconsul.net.stream import PushStream
+from proconsul.rpc.grpc.service import GrpcMethod, GrpcRouter
+from proconsul.rpc.grpc.session import GrpcSession
+from proconsul.rpc.limits import SharedLimits
+from proconsul.settings.limits import Performance
+from proconsul.util.unsupported import PEERING, RESOURCE_API
+
+DELTA_ADS = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
+IDLE_S = 60.0
+"""A connection without a stream is closed after this time. An Envoy always has a stream."""
+XDS_UNSENT_BYTES = 4 << 30
+"""One change may concern all proxies, and each has at most one response of 4 MiB in flight."""
+_MISSING = {
+    "/hashicorp.consul.internal.peer": PEERING,
+    "/hashicorp.consul.resource.": RESOURCE_API,
+    "/hashicorp.consul.": "this agent does not serve {path}: point consul-dataplane at the servers",
+}
+
+
+class PublicServer:
+    """Its methods apply their own limits and audit, because those of xDS differ from all others."""
+
+    def __init__(self, methods: Iterable[GrpcMethod], settings: Performance) -> None:
+        self._router, self._limits = GrpcRouter(methods, _MISSING), SharedLimits()
+        self._limits.unsent.limit += XDS_UNSENT_BYTES
+        self._pings = settings.grpc_keepalive_interval_s, settings.grpc_keepalive_timeout_s
+
+    async def serve(self, stream: PushStream) -> None:
+        """Serves one connection until it ends. Raises `StreamError`."""
+        await GrpcSession(
+            stream,
+            self._router.handle,
+            self._limits,
+            nullcontext,
+            keepalive_s=self._pings,
+            idle_s=IDLE_S,
+        ).serve()

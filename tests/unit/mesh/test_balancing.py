@@ -1,0 +1,69 @@
+"""Which streams a server sends to other servers."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from proconsul.mesh.dataplane.balancing import PINNED_S, SETTLE_S, SHED_MAX, STALE_S, Balancer
+from proconsul.settings.limits import Performance
+from proconsul.telemetry.metrics import Metrics
+
+
+class Server:
+    """One of several servers, which has the streams of all 90 proxies."""
+
+    def __init__(self, servers: int, *, is_enabled: bool = True) -> None:
+        self.has_leader, self.shed, self._stack = True, list[int](), ExitStack()
+        context: Any = SimpleNamespace(
+            store=SimpleNamespace(catalog=SimpleNamespace(count_proxies=lambda: 90)),
+            config=SimpleNamespace(performance=Performance(enable_xds_load_balancing=is_enabled)),
+            stall=SimpleNamespace(is_behind=False),
+            contact=lambda: (self.has_leader, 0),
+            metrics=Metrics(),
+        )
+        self._balancer = Balancer(context, lambda: [context] * servers)
+        for proxy in range(90):
+            self.connect(proxy)
+        self._now = asyncio.get_running_loop().time()
+
+    def connect(self, proxy: int) -> None:
+        self._stack.enter_context(self._balancer.serving(proxy, lambda _: self.shed.append(proxy)))
+
+    def shed_within(self, seconds: float) -> list[int]:
+        self.shed = []
+        for _ in range(int(seconds)):
+            self._now += 1.001
+            self._balancer._balance(self._now)
+        return self.shed
+
+
+async def test_a_server_gradually_sheds_what_exceeds_its_share_by_a_tenth() -> None:
+    server = Server(3)
+    assert not server.shed_within(SETTLE_S - 1)
+    assert len(server.shed_within(1)) == SHED_MAX
+    assert len(server.shed_within(60)) == 90 - 33 - SHED_MAX
+
+
+async def test_proxies_that_return_may_stay() -> None:
+    server, shed = Server(3), []
+    for _ in range(int(PINNED_S)):
+        for proxy in server.shed_within(1):
+            shed.append(proxy)
+            server.connect(proxy)
+    assert sorted(shed) == list(range(90))
+
+
+@pytest.mark.parametrize(("servers", "is_enabled"), [(1, True), (3, False)])
+async def test_without_balancing_only_the_loss_of_the_leader_sheds(
+    servers: int, is_enabled: bool
+) -> None:
+    server = Server(servers, is_enabled=is_enabled)
+    assert not server.shed_within(60)
+    server.has_leader = False
+    assert not server.shed_within(STALE_S - 1)
+    assert len(server.shed_within(60)) == 90
