@@ -18,6 +18,7 @@ from proconsul.wire.raft import Suffrage
 log = logging.getLogger("proconsul.server")
 
 LEAVE_REMOVED_S = 15.0
+POLL_S = 0.25
 HAND_OVER_S = 2.0
 HAND_OVER_ATTEMPTS = 3
 
@@ -44,16 +45,29 @@ async def leave(
             log.error("failed to leave a gossip pool: %s", error)
     routes.is_leaving = True
     log.info("Waiting to drain RPC traffic: drain_time=%gs", config.performance.leave_drain_time_s)
-    await asyncio.sleep(config.performance.leave_drain_time_s)
-    if was_leader or me not in _voters(raft):
-        return
     deadline = loop.time() + LEAVE_REMOVED_S
-    while me in _voters(raft) and loop.time() < deadline:
+    await asyncio.sleep(config.performance.leave_drain_time_s)
+    while not was_leader and me in _voters(raft) and await _other_voter_stays(me, raft, gossip):
         # Another server that leaves may have handed leadership to us. Then no other server could remove us.
         await hand_over(raft)
-        await asyncio.sleep(0.05)
-    if me in _voters(raft):
-        log.warning("failed to leave raft configuration gracefully, timeout")
+        await asyncio.sleep(POLL_S)
+        if me in _voters(raft) and loop.time() >= deadline:
+            log.warning("failed to leave raft configuration gracefully, timeout")
+            return
+
+
+async def _other_voter_stays(me: str, raft: RaftNode, gossip: ServerGossip) -> bool:
+    """False if all servers are stopping, so that there is no quorum to protect.
+
+    Servers are asked if they can respond, because gossip no longer reaches a member that has left.
+    """
+    lan, others = gossip.verified_lan, _voters(raft) - {me}
+    alive = {server.meta.id: server for server in lan.servers() if server.is_alive}
+    for peer in raft.configuration()[0].servers:
+        server = alive.get(peer.id) if peer.id in others else None
+        if server is not None and (not server.describes_itself or await lan.responds(peer)):
+            return True
+    return False
 
 
 async def hand_over(raft: RaftNode) -> None:

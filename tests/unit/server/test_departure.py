@@ -37,7 +37,10 @@ async def test_leadership_that_comes_late_is_passed_on() -> None:
             raft.is_leader = True  # another one that leaves has just handed over to us
 
     config = runtime_config(identity=SimpleNamespace(node_id="a"), leave_drain_time_s=0.0)
-    gossip, routes = SimpleNamespace(wan=None, lan=_Pool()), SimpleNamespace(is_leaving=False)
+    staying = SimpleNamespace(meta=SimpleNamespace(id="b"), is_alive=True, describes_itself=False)
+    verified = SimpleNamespace(servers=lambda: [staying])
+    gossip = SimpleNamespace(wan=None, lan=_Pool(), verified_lan=verified)
+    routes = SimpleNamespace(is_leaving=False)
     async with asyncio.timeout(30):
         await departure.leave(*cast("Any", (config, raft, gossip, routes)))
     assert raft.transfers == 1

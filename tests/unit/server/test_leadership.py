@@ -15,6 +15,7 @@ from proconsul.domain import errors
 from proconsul.domain.kv import types as kv
 from proconsul.raft.core.types import RaftError
 from proconsul.rpc import methods
+from proconsul.server import departure
 from proconsul.server import leader as leader_module
 from proconsul.server.subsystem import Subsystem
 from proconsul.settings.raft import RaftSection
@@ -34,10 +35,10 @@ def _quick_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @asynccontextmanager
 async def _three_servers(
-    tmp_path: Path, hold_s: float = 30.0
+    tmp_path: Path, hold_s: float = 30.0, election_s: float = ELECTION_S
 ) -> AsyncIterator[tuple[Server, list[Server]]]:
-    """Yields the leader and the others. Elections are as slow as `ELECTION_S`, except the first."""
-    slow = RaftSection(ELECTION_S, ELECTION_S, ELECTION_S)
+    """Yields the leader and the others. Elections are as slow as `election_s`, except the first."""
+    slow = RaftSection(election_s, election_s, election_s)
     servers = []
     for name in ("s1", "s2", "s3"):
         config = server_config(
@@ -138,3 +139,9 @@ async def test_without_others_nothing_is_handed_over(tmp_path: Path) -> None:
         await until(lambda: server.ready_for_consistent_reads)
         await server.leave()
         assert server.is_leader
+
+
+async def test_servers_that_all_leave_do_not_wait_to_be_removed(tmp_path: Path) -> None:
+    async with _three_servers(tmp_path, election_s=2.0) as (leader, others):
+        leaving = asyncio.gather(*(server.leave() for server in (leader, *others)))
+        await asyncio.wait_for(leaving, departure.LEAVE_REMOVED_S)
