@@ -1,6 +1,9 @@
 #!/bin/sh
 # The entry point of the image. It follows the conventions of Consul's image: see docs/how-to/containers.md.
 set -eu
+# The Helm chart bypasses the image's ENTRYPOINT. Process 1 loses every signal for which it has no handler yet,
+# and has to reap the orphans of probes and checks.
+[ $$ != 1 ] || exec tini -- "$0" "$@"
 data=${CONSUL_DATA_DIR:-/consul/data}
 config=${CONSUL_CONFIG_DIR:-/consul/config}
 uid=${CONSUL_UID:-$(id -u proconsul)}

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import OLD, packages
+from tests.e2e.bare_machines import IN_ROOT, OLD, packages
 from tests.e2e.containers import container, image
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
@@ -52,6 +55,30 @@ def test_variables_configure_a_server_that_is_not_root(
     assert host.types(f"stat -c %u:%g {tmp_path}/data/raft") == "100:1000"
     assert host.types(f"stat -c %u:%a {tmp_path}/config/local.json") == "100:600"
     host.types(f"kill -KILL $(cat {tmp_path}/pid); wait")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "docker-entrypoint.sh consul agent -dev -config-file /mnt/pipe.json",
+        "consul agent -dev -config-file /mnt/pipe.json",
+        # Like the interpreter while it starts, this program has no handler.
+        "docker-entrypoint.sh cat /mnt/pipe.json",
+    ],
+)
+def test_sigterm_stops_the_start_if_the_entry_point_is_replaced(
+    image: str, tmp_path: Path, command: str
+) -> None:
+    (volume := tmp_path / "volume").mkdir()
+    os.mkfifo(volume / "pipe.json")
+    arguments = [IN_ROOT, tmp_path, image, f"{volume}:/mnt", "--", *command.split()]
+    # The pipe opens once the program reads it, and then holds the program there.
+    with subprocess.Popen(arguments) as started, (volume / "pipe.json").open("w"):
+        try:
+            os.kill(int((tmp_path / "pid").read_text()), signal.SIGTERM)
+            assert started.wait(30) == 128 + signal.SIGTERM
+        finally:
+            started.kill()
 
 
 @pytest.mark.parametrize(

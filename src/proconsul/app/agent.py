@@ -103,6 +103,7 @@ class _Process:
         self._ended = asyncio.Event()
         self._exit_status = 0
         self._signals = 0
+        self._has_started = False
         self._http: HttpInterface | None = None
         self._automatic: AutoEncrypt | None = None
         self._secure: SecurePorts | None = None
@@ -125,6 +126,7 @@ class _Process:
                 return self._exit_status
             renewer = self._renewer(agent)
             await agent.start(services, checks)
+            self._has_started = True
             if renewer is not None:
                 self._keep_credentials(agent, renewer)
             await self._serve_dns(agent)
@@ -300,7 +302,7 @@ class _Process:
             if number == signal.SIGINT
             else self._config.leave_on_terminate
         )
-        if graceful and self._signals == 1:
+        if graceful and self._has_started and self._signals == 1:
             log.info("Gracefully shutting down agent...")
             _ = self._agent.depart()
             asyncio.get_running_loop().call_later(LEAVE_S_MAX, self._leave_too_slow)

@@ -7,6 +7,7 @@ program's name (`proconsul`, or `consul` through a link) makes no difference.
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -207,6 +208,9 @@ _VERSION = frozenset({"-v", "-version", "--version"})
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs one command line and returns its exit status."""
     args = list(sys.argv[1:] if argv is None else argv)
+    if os.getpid() == 1:
+        # Linux drops a signal for which a container's first process has no handler.
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     try:
         return _dispatch(args)
     except KeyboardInterrupt:
