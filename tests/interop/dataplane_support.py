@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.testing.certs import TestAuthority
 from proconsul.wire import dns
 from tests.interop.acl_support import MASTER, acl_ready, acls, call_json, plain
-from tests.interop.agent_support import ROOT, AgentProcess, Agents, until
+from tests.interop.agent_support import OURS, ROOT, AgentProcess, Agents, until
 from tests.support.grpc_support import message
 from tests.support.issuer_support import Issuer
 from tests.support.protobuf_wire import ProtoReader, read_fields
@@ -80,9 +81,11 @@ class Site:
 def running_site(command: tuple[str, ...], path: Path, **config: Any) -> Iterator[Site]:
     files = TestAuthority(path).server("s1", "dc1")
     tls = {"defaults": {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}}
+    # Consul 1.16 negotiates no ALPN protocol, on which grpcio insists.
+    ports = {"grpc_tls": 8502} if command is OURS else {"grpc": 8502, "grpc_tls": -1}
     with closing(Agents(path)) as agents:
         server = agents.server(
-            command, "s1", tls=tls, ports={"grpc_tls": 8502}, connect={"enabled": True},
+            command, "s1", tls=tls, ports=ports, connect={"enabled": True},
             advertise_addr_wan="198.51.100.1", **acls(agent=MASTER), **config,
         )  # fmt: skip
         acl_ready(server)
@@ -93,7 +96,12 @@ def running_site(command: tuple[str, ...], path: Path, **config: Any) -> Iterato
             ("grpc.ssl_target_name_override", "server.dc1.consul"),
         )
         trust = grpc.ssl_channel_credentials(Path(files.ca).read_bytes())
-        with grpc.secure_channel(f"{server.address}:8502", trust, options) as channel:
+        connect = (
+            partial(grpc.secure_channel, credentials=trust)
+            if server.ours
+            else grpc.insecure_channel
+        )
+        with connect(f"{server.address}:8502", options=options) as channel:
             site = Site(server, channel, files.ca)
             config = site.issuer.config() | {"JWTSupportedAlgs": ["ES256"]}
             site.put("acl/auth-method", {"Name": "pods", "Type": "jwt", "Config": config})

@@ -78,6 +78,11 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
 
             gc.enable()  # the wait for a server has no limit
             config = uvloop.run(configured(config))
+        if config.agent_ca.invitation:
+            from proconsul.app.invitation import enrol_once
+
+            gc.enable()
+            enrol_once(config)
         return uvloop.run(_Process(config).run())
     except (ProconsulError, OSError) as error:
         log.error("Error starting agent: %s", error)

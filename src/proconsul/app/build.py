@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.app.gossip import lan_settings, wan_settings
@@ -13,6 +13,7 @@ from proconsul.config.runtime import RuntimeConfig
 from proconsul.config.tls import tls_config
 from proconsul.domain.api.json_decode import decode_service_definition, decode_struct
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
+from proconsul.enrolment.token_recovery import token_file
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.server.config import ServerConfig
 from proconsul.settings.agent import AgentConfig
@@ -32,8 +33,11 @@ def identity(config: AgentConfig) -> Identity:
 
 
 def agent_tokens(config: AgentConfig) -> dict[AgentTokenKind, str]:
-    """The agent's own tokens in the configuration."""
+    """The agent's own tokens in the configuration, or from its enrolment."""
     tokens = config.acl.tokens
+    if config.agent_ca.invitation:  # the Helm chart gives all servers the same token
+        own = token_file.read(Path(config.data_dir)).secrets
+        tokens = replace(tokens, **own | ({"dns": tokens.dns} if tokens.dns else {}))
     return {
         AgentTokenKind.DEFAULT: tokens.default,
         AgentTokenKind.AGENT: tokens.agent,
@@ -56,6 +60,7 @@ def runtime_config(config: AgentConfig, tokens: AgentTokens) -> RuntimeConfig:
         identity=identity(config),
         default_token=lambda: tokens.default,
         replication_token=lambda: tokens.replication,
+        dns_token=lambda: tokens.of(AgentTokenKind.DNS),
     )
 
 

@@ -32,11 +32,19 @@ def between_agents(tls: Tls, merged: Merged) -> Tls:
     """Returns the settings of the server port. With a managed CA, everything there is verified."""
     if not merged.get("agent_ca.enabled"):
         return tls
+    if merged.get("agent_ca.invitation"):  # the Helm chart always sets tls.defaults
+        tls = replace(tls, **dict.fromkeys(_FILES, ""))
     return replace(with_files(tls, merged), **dict.fromkeys(_VERIFICATIONS, True))
 
 
 def check(config: AgentConfig, merged: Merged, refuse: Callable[..., None]) -> None:
     """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
+    is_invited = bool(config.agent_ca.invitation)
+    refuse(
+        is_invited and not (config.agent_ca.enabled and config.server), "agent_ca.invitation",
+        "agent_ca.invitation needs agent_ca.enabled and server", "Set both, or enrol"
+        " with: proconsul setup -join",
+    )  # fmt: skip
     if not config.agent_ca.enabled:
         return
     refuse(
@@ -53,7 +61,9 @@ def check(config: AgentConfig, merged: Merged, refuse: Callable[..., None]) -> N
         "Remove auto_encrypt, and add clients with: proconsul federation invite",
     )  # fmt: skip
     prefixes = ("", "tls.defaults.", "tls.internal_rpc.")
-    for key in (prefix + name for prefix in prefixes for name in _FILES):
+    for key in (
+        prefix + name for prefix in (prefixes[-1:] if is_invited else prefixes) for name in _FILES
+    ):
         refuse(
             bool(merged.get(key)), key, f"{key} cannot be used with agent_ca.enabled",
             "Remove one of them. Your own certificate for HTTPS belongs in tls.https",

@@ -17,6 +17,7 @@ class RuntimeConfig(AgentConfig, frozen=True, kw_only=True):
     default_token: Callable[[], str] = lambda: ""
     """Returns the current token for requests without one."""
     replication_token: Callable[[], str] = lambda: ""
+    dns_token: Callable[[], str] = lambda: ""
 
     @property
     def catalog_meta(self) -> dict[str, str]:

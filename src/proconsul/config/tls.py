@@ -115,6 +115,8 @@ def check(
         for name in ("ca_file", "ca_path", "cert_file", "key_file")
     }
     for path, (name, key) in files.items():
+        if config.agent_ca.invitation and path in (config.tls.ca_file, config.tls.cert_file):
+            continue  # the enrolment writes it
         remedy = "Name a file that the agent may read"
         if config.agent_ca.enabled and not merged.origin(key):
             remedy = "Run as its owner, or create it with: proconsul setup"

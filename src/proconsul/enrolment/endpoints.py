@@ -12,6 +12,7 @@ from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSett
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.enrolment.machines import Enrolment, Site, SiteRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation.kubernetes import CLUSTER
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import grants, invitations, provisioning, roles, tokens
@@ -160,6 +161,9 @@ class _Endpoints:
             context, machine, site, roster, certificate, invitation.id
         )
         await grants.redeem(context, invitation, machine)
+        if applicant.cluster_token:
+            await tokens.create_cluster_token(context, datacenter, applicant.cluster_token)
+            result.tokens[CLUSTER] = applicant.cluster_token
         log.info(
             "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
             machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,

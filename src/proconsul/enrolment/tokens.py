@@ -10,15 +10,18 @@ import logging
 import uuid
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
 from proconsul.domain.enrolment.grants import service_of
-from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, token_kinds
+from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, REPLICATION, token_kinds
 from proconsul.domain.enrolment.token_owners import TokenOwner
+from proconsul.domain.federation.kubernetes import ANY_NODE, CLUSTER
 from proconsul.domain.federation.membership import ListedMachine, ListedToken
-from proconsul.domain.federation.token_ledger import token_row
+from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.runtime.scheduler import run_steps
@@ -57,6 +60,23 @@ async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[s
     return secrets
 
 
+async def create_cluster_token(context: ServerContext, datacenter: str, secret: str) -> None:
+    """Creates the token of a Kubernetes cluster's installer, unless that secret exists or was revoked.
+
+    This happens only when a server enrols, so the secret expires with an invitation that nobody uses.
+    """
+    record, accessor = context.membership.refresh(), str(uuid.uuid4())
+    ledger, place = (
+        context.membership.ledger,
+        (datacenter, record.roles.incarnation(datacenter), ANY_NODE),
+    )
+    row = ledger.listed(secret) or ListedToken(
+        token_hash(secret), accessor, *place, REPLICATION, accessor
+    )
+    if row.kind and ledger.is_valid(row) and not context.store.acl.token_by_secret(secret).value:
+        await create_tokens(context, {secret: row})
+
+
 async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken]) -> None:
     """Lists tokens, given by their secrets, and then creates the missing ones in one commit."""
     if not rows:
@@ -77,6 +97,11 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
             node_identities=[t.ACLNodeIdentity(row.node, row.datacenter)] if is_agent else None,
             raw_create_time=raw_time(context.unix_ns()),
         )
+        if row.node == ANY_NODE:
+            links = [*(token.policies or ()), await _ensure_policy(context, CLUSTER)]
+            token = replace(
+                token, description=f"token of the Helm chart in {row.datacenter}", policies=links
+            )
         tokens.append(token.hashed())
     if tokens:
         await context.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest(tokens))

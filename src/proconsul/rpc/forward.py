@@ -106,6 +106,10 @@ class Forwarding(Peers, Protocol):
         """Returns True if the token exists, and is valid only in this datacenter."""
         ...
 
+    def discovery_token(self, local_token: str) -> str:
+        """Returns the token with which its holder looks up services in other datacenters, or ""."""
+        ...
+
     async def resolve_token_later(self, token: str) -> Authorizer:
         """Returns the token's authorizer, and asks other servers for it if necessary."""
         ...
@@ -330,15 +334,16 @@ class Forwarder:
             raise WouldWait
         if not method.is_read:
             self._check_write(datacenter, request)
-        request = self._without_local_token(request)
+        request = self._without_local_token(method, request)
         response = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decode_response(method, response)
 
-    def _without_local_token(self, request: Any) -> Any:
+    def _without_local_token(self, method: Method, request: Any) -> Any:
         """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
         token = getattr(request, "token", "")
         if token and self._config.acls and self._server.is_local_token(token):
-            return msgspec.structs.replace(request, token="")
+            lent = self._server.discovery_token(token) if method.is_discovery else ""
+            return msgspec.structs.replace(request, token=lent)
         return request
 
     def _prepare(self, endpoint: Endpoint, request: Any) -> Any:
@@ -441,7 +446,7 @@ class Forwarder:
         routed = method.route is not Routing.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
-            if (stripped := self._without_local_token(request)) is not request:
+            if (stripped := self._without_local_token(method, request)) is not request:
                 request, body = stripped, b""
             there = partial(self._cross_dc.send, method, datacenter, request)
             response = await self._forward(method, request, body or encode(request), there, source)

@@ -111,6 +111,8 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     access: Access = Access.AGENTS
     is_cacheable: bool = False
     """True if the response depends only on the state, the request and the permissions."""
+    is_discovery: bool = False
+    """True if it reads only instances and their nodes. `acl.enable_remote_discovery` applies to it."""
     is_synchronous: bool = True
     """True if the handler may be tried without a task. It is abandoned at its first wait, and run again."""
     is_rate_limited: bool = True

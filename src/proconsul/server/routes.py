@@ -57,6 +57,11 @@ class ServerRoutes:
         row = self._context.store.acl.token_by_secret(token).value
         return row is not None and row.local and not row.is_expired(self._context.unix_ns())
 
+    def discovery_token(self, local_token: str) -> str:
+        config = self._context.config
+        authorizer = self.resolve_token(local_token) if config.acl.enable_remote_discovery else None
+        return config.dns_token() if authorizer and authorizer.reads_whole_catalog() else ""
+
     def is_whole(self) -> bool:
         return self._readiness.is_whole
 

@@ -92,6 +92,9 @@ class AclSettings(SettingGroup, frozen=True):
         False
     )
     """Listing keys needs `key:list` on the prefix."""
+    enable_remote_discovery: Annotated[bool, Setting(debug="")] = False
+    """On servers: a local token that may read all services and nodes looks them up in other datacenters with
+    `acl.tokens.dns`, instead of as the anonymous token. Pods need this or an anonymous policy."""
     enable_token_replication: Annotated[
         bool, Setting(deprecated="enable_acl_replication", debug="ACLTokenReplication")
     ] = False

@@ -19,6 +19,10 @@ class AgentCaSection(SettingGroup, frozen=True):
     cert_ttl_s: float = 30 * 24 * 3600.0
     """On servers: the lifetime of the certificates that they sign, from `10s` to `8760h`. Below `12h`, the
     log may warn of their expiry before they are due."""
+    invitation: Annotated[str, Setting(secret=True)] = ""
+    """On servers: a line from `federation invite`, with which the server enrols itself at its first start. It
+    then uses its own tokens, and the files in `tls.defaults` apply only to HTTPS and gRPC. This is for
+    [Kubernetes](../how-to/kubernetes.md)."""
 
 
 class AutoEncryptSection(SettingGroup, frozen=True):

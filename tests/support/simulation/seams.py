@@ -30,6 +30,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from proconsul.app import agent
+from proconsul.app.invitation import enrol_once
 from proconsul.config import sockaddr
 from proconsul.mesh.xds.server import XdsServer
 from proconsul.net import tls
@@ -242,6 +243,8 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
 
     def run_agent(config: Any, _warnings: object) -> int:
         gc.enable()
+        if config.agent_ca.invitation:
+            enrol_once(config)
         current().program = program = agent._Process(config)
         return block_on(program.run())
 

@@ -116,6 +116,9 @@ class FakeServer:
             return EVERYTHING
         return self.permissions.get(token)
 
+    def discovery_token(self, _token: str) -> str:
+        return ""
+
     def is_local_token(self, _token: str) -> bool:
         return False
 

@@ -6,6 +6,7 @@ import json
 import re
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
+from proconsul.cli.enrolment import kubernetes
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.config.goflags import (
@@ -29,8 +30,14 @@ _PATH = "/v1/operator/federation/invitation"
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     uint_flag(
         "servers",
-        "How many servers a new datacenter awaits before it elects a leader. Default: 1.",
+        "How many servers a new datacenter awaits before it elects a leader. Default: 1, on Kubernetes 3.",
     ),
+    string_flag(
+        "kubernetes",
+        "The URL of a cluster's API server. Prints a shell script with the Secret and"
+        " the Helm values instead.",
+    ),
+    string_flag("kubernetes-namespace", "The namespace of the Helm release. Default: consul."),
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
 )
@@ -41,6 +48,7 @@ def invite(parsed: Parsed) -> None:
 
     $ proconsul federation invite dc2
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
+    $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
     """
     datacenter = only_argument(parsed, "datacenter")
     body = {
@@ -50,10 +58,21 @@ def invite(parsed: Parsed) -> None:
     }
     if parsed["service"]:
         body["Services"] = [name for value in parsed["service"] for name in value.split(",")]
+    namespace = parsed["kubernetes-namespace"] or "consul"
+    if is_cluster := bool(parsed.given.keys() & {"kubernetes", "kubernetes-namespace"}):
+        kubernetes.check_cluster(parsed["kubernetes"], namespace)
+        if parsed["role"] or parsed["service"]:
+            raise UsageError(
+                "Pods log in with their service accounts: leave -role and -service out"
+            )
+        body["Roles"] = ["server"]
     with error_prefix("Error creating the invitation"):
         document = json.loads(connect(parsed).put_json(_PATH, body))
         created = decode_report(document, CreatedInvitation)
-    out(created.line)
+    if is_cluster:
+        _print_for_cluster(parsed, created, namespace)
+    else:
+        out(created.line)
     machines = "1 machine" if created.uses == 1 else f"{created.uses} machines"
     err(
         f"==> Invitation {created.id} admits {machines} to {datacenter} as"
@@ -63,6 +82,20 @@ def invite(parsed: Parsed) -> None:
         err(f"==> They may run {', '.join(created.services)}.")
     for warning in created.warnings:
         err(f"==> Warning: {warning}")
+
+
+def _print_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: str) -> None:
+    if created.servers:
+        servers = parsed["servers"] or kubernetes.SERVERS
+        out(kubernetes.install_script(created.line, parsed["kubernetes"], namespace, servers))
+        err("==> Run this script with `sh` where kubectl reaches the cluster, and then:")
+        err(f"    {kubernetes.install_command(created.datacenter, namespace)}")
+    else:
+        out(kubernetes.renewal_script(created.line, namespace))
+        err(
+            f"==> {created.datacenter} exists, so this script only renews the invitation in its Secret, for"
+            " servers with an empty volume. A new cluster needs a name of its own."
+        )
 
 
 @command(bool_flag("json", "Print the list as JSON."), *CLIENT_FLAGS)

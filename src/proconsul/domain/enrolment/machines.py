@@ -12,8 +12,10 @@ from collections.abc import Collection
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim
 from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.kubernetes import CLUSTER
 from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
 
@@ -31,6 +33,7 @@ POLICY_RULES = {
         'acl = "write"\noperator = "write"\n'
         'service_prefix "" { policy = "read", intentions = "read" }\n'
     ),
+    CLUSTER: 'agent_prefix "" { policy = "read" }\n',
 }
 """By kind of token. An agent token has a node identity instead of a policy."""
 
@@ -53,6 +56,8 @@ class Applicant(GoStruct, frozen=True, gc=False):
     """`NEEDS_STATE` or `STARTS_EMPTY` for a server that brings no state."""
     proof: TokenClaim | None = None
     """From a listed machine that changes its roles: its signature of `role_claim`."""
+    cluster_token: str = ""
+    """From a server on Kubernetes: the secret with which the chart's installer will create its ACLs."""
 
     def role_claim(self, secret: str) -> TokenClaim:
         """Returns a claim that fits only this request and this invitation. A CSR alone could be replayed."""
@@ -67,6 +72,10 @@ class Applicant(GoStruct, frozen=True, gc=False):
             )
         if not self.roles or len(set(self.roles).intersection(ROLES)) != len(self.roles):
             raise EnrolmentRefusedError(f"the role must be one of {', '.join(ROLES)}")
+        if self.cluster_token and not (SERVER in self.roles and is_uuid(self.cluster_token)):
+            raise EnrolmentRefusedError(
+                "acl.tokens.replication must be a UUID, and is only for servers"
+            )
         if not _is_unicast(self.address):
             raise EnrolmentRefusedError(
                 "the machine needs an IP address and a port at which other agents can reach it"

@@ -12,6 +12,7 @@ from collections import defaultdict
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
+from proconsul.domain.federation.kubernetes import cluster_of
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Membership, Revoked
 
 
@@ -66,6 +67,8 @@ class TokenLedger:
 
     def is_revoked(self, token: ACLToken) -> bool:
         """Returns True if a stored token must not resolve."""
+        if token.auth_method and cluster_of(token.auth_method) in self.record.roles.removed:
+            return True
         row = self.row_of(token)
         return row is not None and not self.is_valid(row)
 

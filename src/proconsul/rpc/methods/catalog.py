@@ -25,9 +25,9 @@ CATALOG_LIST_SERVICES = Method("Catalog.ListServices", o.DCSpecificRequest, c.In
 CATALOG_SERVICE_LIST = Method("Catalog.ServiceList", o.DCSpecificRequest, c.IndexedServiceList,
     is_cacheable=True)
 CATALOG_SERVICE_NODES = Method("Catalog.ServiceNodes", o.ServiceSpecificRequest, c.IndexedServiceNodes,
-    is_cacheable=True)
+    is_cacheable=True, is_discovery=True)
 CATALOG_NODE_SERVICES = Method("Catalog.NodeServices", o.NodeSpecificRequest, c.IndexedNodeServices,
-    is_cacheable=True)
+    is_cacheable=True, is_discovery=True)
 CATALOG_NODE_SERVICE_LIST = Method("Catalog.NodeServiceList", o.NodeSpecificRequest, c.IndexedNodeServiceList,
     is_cacheable=True)
 CATALOG_GATEWAY_SERVICES = Method("Catalog.GatewayServices",
@@ -41,7 +41,7 @@ HEALTH_NODE_CHECKS = Method("Health.NodeChecks", o.NodeSpecificRequest, c.Indexe
 HEALTH_SERVICE_CHECKS = Method("Health.ServiceChecks", o.ServiceSpecificRequest, c.IndexedHealthChecks,
     is_cacheable=True)
 HEALTH_SERVICE_NODES = Method("Health.ServiceNodes", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes,
-    is_cacheable=True)
+    is_cacheable=True, is_discovery=True)
 
 # Channels count their own reads. Refusing a heartbeat would turn all of them into RPCs.
 SUBSCRIPTION_POLL = Method("Subscription.Poll", sub.ChannelRequest, sub.ChannelEvents, is_rate_limited=False)
@@ -49,7 +49,7 @@ SUBSCRIPTION_CHANGE = Method("Subscription.Change", sub.ChannelRequest, bool, is
 
 INTERNAL_NODE_INFO = Method("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump)
 INTERNAL_NODE_DUMP = Method("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump)
-INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump)
+INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump, is_discovery=True)
 # Only the agents of Consul read this response, for their user interface.
 INTERNAL_CATALOG_OVERVIEW = Method("Internal.CatalogOverview", o.DCSpecificRequest, dict[str, Any])
 
@@ -73,4 +73,4 @@ PREPARED_QUERY_EXECUTE = Method("PreparedQuery.Execute",
     timer="consul.prepared-query.execute")
 PREPARED_QUERY_EXECUTE_REMOTE = Method("PreparedQuery.ExecuteRemote",
     q.PreparedQueryExecuteRemoteRequest, q.PreparedQueryExecuteResponse,
-    timer="consul.prepared-query.execute_remote")
+    timer="consul.prepared-query.execute_remote", is_discovery=True)

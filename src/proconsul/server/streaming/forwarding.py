@@ -28,7 +28,8 @@ FORGET_S = 120.0
 @dataclass(slots=True)
 class _LocalTokens:
     checked_at: float
-    tokens: set[str] = field(default_factory=set)
+    tokens: dict[str, str] = field(default_factory=dict)
+    """Each has the token that was sent in its place."""
 
 
 class ForwardedChannels:
@@ -43,22 +44,28 @@ class ForwardedChannels:
     def prepare(self, request: s.ChannelRequest) -> s.ChannelRequest:
         """Returns the request to forward. Raises `BusyError`."""
         now, is_local = asyncio.get_running_loop().time(), self._routes.is_local_token
+        lent_to = self._routes.discovery_token
         while self._channels and next(iter(self._channels.values())).checked_at + FORGET_S < now:
             self._count -= len(self._channels.popitem(last=False)[1].tokens)
         # The channel must not continue through another server, which would not know its tokens.
         name = s.digest_of([self._salt, encode(request.channel)])
         known = self._channels.get(name) or _LocalTokens(now)
         if known.checked_at + CHECK_S <= now:
-            if not all(map(is_local, known.tokens)):
+            if not all(
+                is_local(token) and lent_to(token) == sent for token, sent in known.tokens.items()
+            ):
                 return replace(request, channel="", subscribe=None)  # no channel has this name
             known.checked_at = now
             self._channels.move_to_end(name)
         views = request.subscribe or []
-        local = {view.token for view in views if is_local(view.token)}
-        if added := local - known.tokens:
+        local = {view.token: lent_to(view.token) for view in views if is_local(view.token)}
+        if added := {token: sent for token, sent in local.items() if token not in known.tokens}:
             if self._count + len(added) > TOKENS_MAX:
                 raise BusyError
             self._count += len(added)
             self._channels.setdefault(name, known).tokens.update(added)
-        views = [replace(view, token="") if view.token in local else view for view in views]
+        views = [
+            replace(view, token=known.tokens[view.token]) if view.token in local else view
+            for view in views
+        ]
         return replace(request, channel=name, subscribe=views)

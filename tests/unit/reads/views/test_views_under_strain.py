@@ -176,7 +176,9 @@ async def test_unchanged_views_change_servers_within_a_low_rate_limit(client: Cl
 async def test_a_forwarded_channel_ends_with_its_local_token(client: Client) -> None:
     local = {"a", "b"}
     routes: Any = SimpleNamespace(
-        is_local_token=local.__contains__, request_limits=client.server.request_limits
+        is_local_token=local.__contains__,
+        discovery_token=lambda _: "",
+        request_limits=client.server.request_limits,
     )
     first, second = forwarding.ForwardedChannels(routes), forwarding.ForwardedChannels(routes)
     remote = endpoints.Channels(client.server.context, client.publisher, routes)

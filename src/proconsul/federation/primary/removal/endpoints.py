@@ -19,7 +19,7 @@ from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.roles import ROLES
 from proconsul.enrolment.invitations import invitations_to, summarize
 from proconsul.enrolment.tokens import reconcile, stored_rows
-from proconsul.federation.primary.removal.enforcement import purge, purge_forever
+from proconsul.federation.primary.removal.enforcement import logins_of, purge, purge_forever
 from proconsul.federation.primary.removal.exposures import exposures, listed_by
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
@@ -96,7 +96,7 @@ class _Removals:
         return Removal(
             servers=tuple(name for name, server in servers.items() if server.datacenter == target),
             gateways=len(state.mesh_gateways or ()) if state else 0,
-            tokens=tokens,
+            tokens=(*tokens, *await logins_of(context, target)),
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, facts),
             exposures=(*exposures(context), *await compute(listed_by, record, target)),

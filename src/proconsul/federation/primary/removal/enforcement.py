@@ -9,12 +9,16 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from proconsul.domain.acl import requests as r
+from proconsul.domain.federation.kubernetes import cluster_of
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
     FederationState,
     FederationStateRequest,
 )
 from proconsul.domain.log.messages import MessageType
+from proconsul.runtime.scheduler import run_steps
+from proconsul.state.table import AUTH_METHODS, TOKENS
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -26,7 +30,7 @@ RECHECK_S, RETRY_S = 600.0, 2.0
 
 
 async def purge(context: ServerContext, datacenter: str) -> None:
-    """Deletes the gateways of a datacenter, if it is removed and we are the primary.
+    """Deletes the gateways and logins of a datacenter, if it is removed and we are the primary.
 
     Replication deletes the copies. Raises `ProconsulError`.
     """
@@ -41,6 +45,23 @@ async def purge(context: ServerContext, datacenter: str) -> None:
                 datacenter=context.datacenter, op=FEDERATION_DELETE, state=state
             )
             await context.apply(MessageType.FEDERATION_STATE, request)
+        query = context.store.acl.all(AUTH_METHODS, lambda row: cluster_of(row.name) == datacenter)
+        if names := [row.name for row in (await run_steps(query)).value]:
+            await context.apply(
+                MessageType.ACL_AUTH_METHOD_DELETE, r.ACLAuthMethodBatchDeleteRequest(names)
+            )
+        if accessors := await logins_of(context, datacenter):  # a former primary has issued them
+            await context.apply(
+                MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(accessors)
+            )
+
+
+async def logins_of(context: ServerContext, datacenter: str) -> list[str]:
+    """Returns the accessor IDs of the global tokens that the components of a Kubernetes cluster hold."""
+    query = context.store.acl.all(
+        TOKENS, lambda row: cluster_of(row.auth_method) == datacenter != ""
+    )
+    return [row.accessor_id for row in (await run_steps(query)).value]
 
 
 async def purge_forever(context: ServerContext) -> None:

@@ -1,0 +1,93 @@
+"""The Secret and the values with which HashiCorp's Helm chart redeems an invitation (ADR 43)."""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+
+from proconsul.cli.errors import UsageError
+from proconsul.domain.enrolment.invitations import InvitationLine
+from proconsul.util.address import host_port
+
+CHART_VERSION = "1.9.3"
+SECRET = "consul-federation"
+SERVERS = 3
+
+
+def check_cluster(api_server: str, namespace: str) -> None:
+    """Raises `UsageError` for a value that the chart or the shell could not take."""
+    if not re.fullmatch(r"https://[\w.:/\[\]-]+", api_server):
+        raise UsageError(
+            "-kubernetes needs the URL at which the primary's servers reach the cluster's API server, such as"
+            " https://192.0.2.10:6443"
+        )
+    if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", namespace):
+        raise UsageError(
+            "-kubernetes-namespace needs up to 63 lower-case letters, digits and inner dashes"
+        )
+
+
+def install_script(invitation: str, api_server: str, namespace: str, servers: int) -> str:
+    """Returns a shell script that creates the Secret, and writes the values, which contain no secret.
+
+    It applies on the server's side, because `kubectl` would otherwise copy the Secret into an annotation.
+    """
+    line = InvitationLine.parse(invitation)
+    return f"""\
+set -e
+kubectl apply --server-side --force-conflicts -f - <<'EOF'
+apiVersion: v1
+kind: Namespace
+metadata: {{name: "{namespace}"}}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{name: {SECRET}, namespace: "{namespace}"}}
+stringData:
+  replicationToken: {uuid.uuid4()}
+  serverConfigJSON: '{_server_config(invitation)}'
+EOF
+cat > ./{line.datacenter}-values.yaml <<'EOF'
+global:
+  name: consul
+  datacenter: "{line.datacenter}"
+  domain: {json.dumps(line.domain)}
+  tls: {{enabled: true}}
+  acls:
+    manageSystemACLs: true
+    replicationToken: {{secretName: {SECRET}, secretKey: replicationToken}}
+  federation:
+    enabled: true
+    primaryDatacenter: {json.dumps(line.primary_datacenter)}
+    primaryGateways: {json.dumps([host_port(address) for address in line.gateways])}
+    k8sAuthMethodHost: "{api_server}"
+server:
+  replicas: {servers}
+  extraVolumes:
+    - {{type: secret, name: {SECRET}, load: true, items: [{{key: serverConfigJSON, path: config.json}}]}}
+connectInject: {{enabled: true}}
+meshGateway: {{enabled: true}}
+EOF"""
+
+
+def renewal_script(invitation: str, namespace: str) -> str:
+    """Returns a shell script that gives a running cluster a new invitation, and keeps its token."""
+    patch = json.dumps({"stringData": {"serverConfigJSON": _server_config(invitation)}})
+    return f"kubectl patch secret {SECRET} -n {namespace} --patch-file /dev/stdin <<'EOF'\n{patch}\nEOF"
+
+
+def install_command(datacenter: str, namespace: str) -> str:
+    return (
+        f"helm install consul hashicorp/consul --version {CHART_VERSION} -n {namespace}"
+        f" -f {datacenter}-values.yaml --set global.image=IMAGE"
+    )
+
+
+def _server_config(invitation: str) -> str:
+    config = {
+        "agent_ca": {"enabled": True, "invitation": invitation},
+        "acl": {"enable_remote_discovery": True},
+        "retry_interval": "5s",
+    }
+    return json.dumps(config)

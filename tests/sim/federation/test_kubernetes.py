@@ -1,0 +1,158 @@
+"""Servers that enrol themselves as the Helm chart's do, through the accidents of a federation.
+
+A machine is their gateway here. `make interop-kubernetes` runs the chart itself.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+import yaml
+
+from proconsul.testing.certs import TestAuthority
+from tests.support.issuer_support import Issuer
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+pytestmark = pytest.mark.slow
+
+INVITE = "federation invite -kubernetes https://192.0.2.10:6443 -servers 1 dc2"
+METHOD = "consul-k8s-component-auth-method-dc2"
+
+
+@dataclass
+class Release:
+    federation: Federation
+    secret: dict[str, str]
+    values: dict[str, Any]
+
+    @classmethod
+    def invited(cls, federation: Federation) -> Release:
+        script = federation.server().run(INVITE)
+        assert "PRIVATE KEY" not in script
+        objects, values = re.findall(r"(?s)<<'EOF'\n(.*?)\nEOF", script)
+        return cls(
+            federation, list(yaml.safe_load_all(objects))[1]["stringData"], yaml.safe_load(values)
+        )
+
+    @property
+    def token(self) -> str:
+        return self.secret["replicationToken"]
+
+    def start_pod(self, name: str) -> Machine:
+        """Starts a server with the settings that the chart derives from the values."""
+        others, pod = self.federation.servers("dc2"), self.federation.machine("dc2", name, "server")
+        pod.config.mkdir(parents=True)
+        files, wan = (
+            TestAuthority(pod.directory).server("any", "dc2"),
+            self.values["global"]["federation"],
+        )
+        settings = {
+            "server": True, "node_name": name, "datacenter": "dc2", "bind_addr": pod.address,
+            "data_dir": str(pod.data), "bootstrap_expect": 3 if others else 1,
+            "retry_join": [other.address for other in others],
+            "primary_datacenter": wan["primaryDatacenter"], "primary_gateways": wan["primaryGateways"],
+            "connect": {"enabled": True, "enable_mesh_gateway_wan_federation": True},
+            "tls": {"defaults": {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}},
+            "acl": {
+                "enabled": True, "default_policy": "deny", "enable_token_replication": True,
+                "enable_token_persistence": True, "tokens": {"agent": self.token, "replication": self.token},
+            },
+        }  # fmt: skip
+        (pod.config / "chart.json").write_text(json.dumps(settings))
+        (pod.config / "secret.json").write_text(self.secret["serverConfigJSON"])
+        pod.units["agent"] = ["agent", f"-config-dir={pod.config}"]
+        pod.power_on()
+        return pod
+
+    def install(self) -> Machine:
+        pod = self.start_pod("consul-server-0")
+        self.federation.until(pod.is_ready)
+        self.federation.add("dc2", "gw2", "gateway")
+        self.federation.until(pod.status)
+        return pod
+
+
+@pytest.fixture
+def release(federation: Federation) -> Release:
+    federation.add_datacenter("dc1", s1="server,gateway")
+    return Release.invited(federation)
+
+
+def knows(machine: Machine, token: str) -> bool:
+    return bool(machine.http("GET", "/v1/acl/token/self", token=token))
+
+
+def test_the_secret_of_a_revoked_invitation_is_worthless(
+    federation: Federation, release: Release
+) -> None:
+    s1 = federation["s1"]
+    s1.run(f"federation revoke {s1.get('/v1/operator/federation/invitations')[0]['ID']}")
+    pod = release.start_pod("consul-server-0")
+    federation.sleep(5)
+    assert not (pod.data / "tls/agent.pem").exists()
+    assert not knows(s1, release.token)
+
+
+def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
+    federation: Federation, release: Release
+) -> None:
+    s1, before = federation["s1"], federation.snapshot("dc1")
+    pod = release.install()
+    assert pod.get("/v1/agent/self", release.token)["Config"]["PrimaryDatacenter"] == "dc1"
+    s1.run(f"snapshot restore {before}")
+    federation.until(lambda: s1.http("GET", "/v1/agent/self", token=release.token))
+    federation.until(s1.status)
+    s1.run("tls ca rotate")
+    s1.run("keyring -rotate")
+    pod.restart()
+    federation.until(pod.status)
+    script = s1.run(INVITE.replace("-servers 1", ""))
+    release.secret |= json.loads(re.findall(r"(?m)^{.*", script)[0])["stringData"]
+    federation.until(release.start_pod("consul-server-1").is_ready)
+    assert "consul-server-1" in s1.run("machines list")
+
+
+def test_only_local_tokens_that_read_the_whole_catalog_discover_elsewhere(
+    federation: Federation, release: Release
+) -> None:
+    pod, rules = (
+        release.install(),
+        'service "consul" { policy = "read" }\nnode_prefix "" { policy = "read" }',
+    )
+    policy = pod.put("/v1/acl/policy", {"Name": "narrow", "Rules": rules})
+    federation.sleep(2)
+    narrow, identity = (
+        pod.put("/v1/acl/token", {"Local": True, **links})["SecretID"]
+        for links in (
+            {"Policies": [{"ID": policy["ID"]}]},
+            {"ServiceIdentities": [{"ServiceName": "web"}]},
+        )
+    )
+    for agent in pod, federation["gw2"]:
+        for path in "/v1/health/service/consul?dc=dc1", "/v1/health/service/consul?dc=dc1&cached":
+            assert [len(agent.get(path, token)) for token in (identity, narrow, "")] == [1, 0, 0]
+    assert pod.get("/v1/catalog/nodes?dc=dc1", identity) == []
+
+
+def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
+    federation: Federation, release: Release
+) -> None:
+    s1, pod, issuer = federation["s1"], release.install(), Issuer()
+    method = {"Name": METHOD, "Type": "jwt", "TokenLocality": "global", "Config": issuer.config()}
+    pod.put("/v1/acl/auth-method?dc=dc1", method, release.token)
+    rule = {"AuthMethod": METHOD, "BindType": "service", "BindName": "mesh-gateway"}
+    pod.put("/v1/acl/binding-rule?dc=dc1", rule, release.token)
+    login = {"AuthMethod": METHOD, "BearerToken": issuer.sign(iat=0, exp=2**33)}
+    tokens = release.token, pod.http("POST", "/v1/acl/login?dc=dc1", login, "").json()["SecretID"]
+    before = federation.snapshot("dc1")
+    assert all(knows(s1, token) for token in tokens)
+    for command in "federation remove dc2", f"snapshot restore {before}":
+        s1.run(command)
+        assert not any(knows(s1, token) for token in tokens)
+        federation.until(lambda: not s1.get("/v1/acl/auth-methods"))
+        assert not pod.http("GET", "/v1/catalog/nodes?dc=dc1")
