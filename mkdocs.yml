@@ -87,6 +87,7 @@ nav:
           - Keep an audit log: how-to/audit-log.md
           - Use your own CA: how-to/own-ca.md
           - Run it in containers: how-to/containers.md
+          - Run it on Kubernetes: how-to/kubernetes.md
           - Log in with JWTs: how-to/logins.md
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:

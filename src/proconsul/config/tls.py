@@ -162,8 +162,8 @@ def check_grpc(
     is_guarded = tls.verify_incoming or (config.acl.enabled and config.acl.default_policy == "deny")
     if is_public and not is_guarded and not config.grpc_tls_is_explicit:
         warnings.append(
-            f"Servers open port {config.ports.grpc_tls}, where any client gets the keys of this agent's"
-            " proxies. Set tls.grpc.verify_incoming = true, or ports.grpc_tls = -1"
+            f"Servers open port {config.ports.grpc_tls}, where any client gets a certificate for any"
+            " service. Set tls.grpc.verify_incoming = true, or ports.grpc_tls = -1"
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cluster.tags import agent_tags
+from proconsul.domain.federation.kubernetes import NAMESPACE_TAG, namespace_of_server
 from proconsul.server.config import ServerConfig
 
 RAFT_PROTOCOL = 3
@@ -30,4 +31,6 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         tags["expect"] = str(config.bootstrap_expect)
     if config.rpc_tls.use_tls:
         tags["use_tls"] = "1"
+    if namespace := namespace_of_server(config.join_lan.retry_join):
+        tags[NAMESPACE_TAG] = namespace
     return tags

@@ -54,7 +54,7 @@ class Release:
         settings = {
             "server": True, "node_name": name, "datacenter": "dc2", "bind_addr": pod.address,
             "data_dir": str(pod.data), "bootstrap_expect": 3 if others else 1,
-            "retry_join": [other.address for other in others],
+            "retry_join": ["consul-server.mesh.svc:8301", *(other.address for other in others)],
             "primary_datacenter": wan["primaryDatacenter"], "primary_gateways": wan["primaryGateways"],
             "connect": {"enabled": True, "enable_mesh_gateway_wan_federation": True},
             "tls": {"defaults": {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}},
@@ -156,3 +156,14 @@ def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
         assert not any(knows(s1, token) for token in tokens)
         federation.until(lambda: not s1.get("/v1/acl/auth-methods"))
         assert not pod.http("GET", "/v1/catalog/nodes?dc=dc1")
+
+
+def test_a_promotion_and_the_status_know_which_servers_are_pods(
+    federation: Federation, release: Release
+) -> None:
+    s1, pod = federation["s1"], release.install()
+    assert "dc2 runs on Kubernetes" in s1.try_run("federation promote -dry-run dc2").output
+    pod.power_off()
+    output = " ".join(s1.status().output.split())
+    assert "`kubectl delete pod -n mesh -- consul-server-0`" in output
+    assert "`systemctl restart proconsul`" not in output

@@ -8,6 +8,7 @@ import uuid
 
 from proconsul.cli.errors import UsageError
 from proconsul.domain.enrolment.invitations import InvitationLine
+from proconsul.domain.federation.kubernetes import is_namespace
 from proconsul.util.address import host_port
 
 CHART_VERSION = "1.9.3"
@@ -22,7 +23,7 @@ def check_cluster(api_server: str, namespace: str) -> None:
             "-kubernetes needs the URL at which the primary's servers reach the cluster's API server, such as"
             " https://192.0.2.10:6443"
         )
-    if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", namespace):
+    if not is_namespace(namespace):
         raise UsageError(
             "-kubernetes-namespace needs up to 63 lower-case letters, digits and inner dashes"
         )

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.federation.kubernetes import kubectl, namespace_of
 from proconsul.domain.federation.remedies import remedy_text, restart_agent
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of
@@ -19,6 +20,13 @@ from proconsul.util.address import host_port
 InstanceRows = Sequence[catalog.CheckServiceNode]
 
 _REPAIR = "Repair what the checks report, or start another instance."
+
+
+def sidecar_remedy(rows: InstanceRows, on_machines: str) -> str:
+    """Returns the remedy for instances without a proxy. Catalog sync registers those of Kubernetes."""
+    if any((row.service.meta or {}).get("external-source") == "kubernetes" for row in rows):
+        return 'Annotate its pods with consul.hashicorp.com/connect-inject: "true".'
+    return on_machines
 
 
 def first_lines(rows: InstanceRows, *, wan: bool = False) -> list[str]:
@@ -40,7 +48,9 @@ def _describe(row: catalog.CheckServiceNode, *, wan: bool) -> str:
 def restart_sidecars(rows: InstanceRows) -> str:
     """Returns the remedy that starts the first of these proxies."""
     steps = (
-        f"on {row.node.node}, restart the proxy as "
+        f"run `{kubectl('delete', row.service)}`"
+        if namespace_of(row.service)
+        else f"on {row.node.node}, restart the proxy as "
         f"`proconsul connect envoy -proxy-id {shlex.quote(row.service.id)}`"
         for row in rows[:3]
         if row.service.kind
@@ -52,6 +62,8 @@ def _repair(rows: InstanceRows) -> str:
     """Returns the remedy for unhealthy proxies, with a command if their checks show what is down."""
     for row in rows[:DETAILS_MAX]:
         failing = [check for check in row.checks or () if check.status == catalog.CRITICAL]
+        if failing and namespace_of(row.service):
+            return f"Its pod is not ready: see `{kubectl('describe', row.service)}`."
         if any(check.check_id == catalog.SERF_CHECK_ID for check in failing):
             restart = restart_agent(row.node.datacenter, [row.node.node])
             return f"Its agent is down: {remedy_text(restart)}."
@@ -115,7 +127,10 @@ def _gateways(
     facts: Facts, hop: Hop, rows: InstanceRows, *, is_behind_gateway: bool = False
 ) -> Hop:
     if not rows:
-        remedy = "Start one there with `proconsul connect envoy -gateway=mesh -register`."
+        remedy = (
+            "Start one there with `proconsul connect envoy -gateway=mesh -register`, or on Kubernetes with"
+            " the Helm value meshGateway.enabled."
+        )
         return facts.absent(
             hop, "no-gateway", f"No mesh gateway of {hop.datacenter} is known.", remedy
         )
@@ -164,8 +179,9 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
         remedy = "Correct the selection or the registrations. The tags, meta and checks of the proxy count."
         return facts.absent(hop, "empty-subset", f"No proxy of {name} matches {selector}.", remedy)
     if plain.response.nodes:
-        remedy = (
-            "Register it with connect.sidecar_service, or run a terminating gateway that names it."
+        remedy = sidecar_remedy(
+            plain.response.nodes,
+            "Register it with connect.sidecar_service, or run a terminating gateway that names it.",
         )
         return facts.absent(hop, "no-sidecar", f"{name} is registered, but has no proxy.", remedy)
     remedy = "Register it, or name its datacenter in the upstream or in a service-resolver."

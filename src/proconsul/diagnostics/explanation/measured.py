@@ -26,6 +26,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.catalog.types import CONNECT_PROXY
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
+from proconsul.domain.federation.kubernetes import namespace_of
 from proconsul.domain.federation.remedies import look_there, remedy_text, restart_agent
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
@@ -263,8 +264,8 @@ def _dial(
         case _:
             nodes = [row.node.node for row in proxies[:DIALS_MAX]] or ["its node"]
             reason = f"The proxy behind {address} has no valid certificate: {error}"
-            return conclude(
-                "leaf-invalid",
-                reason,
-                f"For a new certificate: {remedy_text(restart_agent('', nodes))}.",
+            are_pods = proxies and namespace_of(proxies[0].service)
+            remedy = (
+                restart_sidecars(proxies) if are_pods else remedy_text(restart_agent("", nodes))
             )
+            return conclude("leaf-invalid", reason, f"For a new certificate: {remedy}.")

@@ -6,9 +6,15 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.instances import InstanceRows, first_lines, restart_sidecars
+from proconsul.diagnostics.explanation.instances import (
+    InstanceRows,
+    first_lines,
+    restart_sidecars,
+    sidecar_remedy,
+)
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.federation.kubernetes import namespace_of
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
@@ -40,16 +46,40 @@ def entrances(facts: Facts) -> list[Entrance]:
         row for row in proxies.response.nodes or () if row.service.kind == catalog.CONNECT_PROXY
     ]
     if sidecars:
-        return _of_sidecars(facts, hop, sidecars)
+        return _of_sidecars(facts, hop, _with_defaults(facts, sidecars))
     if any(row.service.connect.native for row in rows):
         reason = f"{name} speaks the mesh's TLS itself, so its own code chooses the route."
         return [Entrance(hop.unknown("native", reason, "Use `proconsul intention check`."))]
     if rows:
         remedy = "Register it with connect.sidecar_service, and run `proconsul connect envoy -sidecar-for`."
-        return [Entrance(facts.absent(hop, "no-sidecar", f"{name} has no sidecar.", remedy))]
+        return [
+            Entrance(
+                facts.absent(
+                    hop, "no-sidecar", f"{name} has no sidecar.", sidecar_remedy(rows, remedy)
+                )
+            )
+        ]
     reason = f"{name} is not registered in {hop.datacenter}."
     remedy = "Register it, or name the datacenter of the source with -datacenter."
     return [Entrance(facts.absent(hop, "not-registered", reason, remedy))]
+
+
+def _with_defaults(facts: Facts, sidecars: InstanceRows) -> InstanceRows:
+    """An agent registers its proxies with the central defaults. Servers add them for pods."""
+    others = [row for row in sidecars if not namespace_of(row.service)]
+    if len(others) == len(sidecars):
+        return sidecars
+    request = ServiceSpecificRequest(
+        datacenter=facts.call.datacenter,
+        service_name=facts.call.source,
+        connect=True,
+        merge_central_config=True,
+    )
+    merged = facts.get(methods.HEALTH_SERVICE_NODES, request).response
+    rows = [
+        row for row in (merged and merged.nodes) or () if row.service.kind == catalog.CONNECT_PROXY
+    ]
+    return [*others, *(row for row in rows if namespace_of(row.service))] if rows else sidecars
 
 
 def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entrance]:
@@ -77,6 +107,11 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         wanted = " in ".join(filter(None, (call.destination, call.upstream_datacenter)))
         reason = f"{len(lacking)} of {len(sidecars)} sidecars have no upstream for {wanted}."
         remedy = "Add it to proxy.upstreams of the sidecar, with a local_bind_port."
+        if namespace_of(lacking[0].service):
+            value = f"{call.destination}:PORT:{call.upstream_datacenter}".removesuffix(":")
+            remedy = (
+                f"Add {value} to the annotation consul.hashicorp.com/connect-service-upstreams."
+            )
         hop = _listed(hop, lacking)
         found.append(Entrance(hop.fails("no-upstream", reason, remedy)))
     return found

@@ -2,13 +2,49 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from collections.abc import Iterable
+
+from proconsul.domain.catalog.types import NodeService
+
 CLUSTER = "kubernetes"
 """The key of the cluster's token in an enrolment, and the name of its additional policy."""
 ANY_NODE = "*"
 """The node in the row of a cluster's token, which belongs to no machine and ends with its datacenter."""
+NAMESPACE_TAG = "k8s"
+"""The Serf tag of a server in a pod. It only chooses the words of remedies, so it is not verified."""
+_NAMESPACE = "[a-z0-9][a-z0-9-]{0,62}"
 _COMPONENT_METHOD = "-k8s-component-auth-method-"
 
 
 def cluster_of(auth_method: str) -> str:
     """Returns the secondary whose gateways and injector log in at the primary by this method, or ""."""
     return auth_method.partition(_COMPONENT_METHOD)[2]
+
+
+def namespace_of_server(retry_join: Iterable[str]) -> str:
+    """Returns the namespace of the headless service that the chart's servers join, or ""."""
+    matches = (re.fullmatch(rf".*-server\.({_NAMESPACE})\.svc:\d+", entry) for entry in retry_join)
+    return next((match[1] for match in matches if match), "")
+
+
+def is_namespace(name: str) -> bool:
+    return re.fullmatch(_NAMESPACE, name) is not None
+
+
+def is_chart_node(node: str) -> bool:
+    """Returns True for the names that consul-k8s gives its servers and the nodes of its pods."""
+    return re.search(r"-(virtual|server-\d+)\Z", node) is not None
+
+
+def namespace_of(service: NodeService) -> str:
+    """Returns the namespace of an instance that is a pod, or ""."""
+    meta = service.meta or {}
+    return meta.get("k8s-namespace", "") if "pod-name" in meta else ""
+
+
+def kubectl(verb: str, service: NodeService) -> str:
+    """Returns a command about the pod of an instance. A name from a registration never becomes a flag."""
+    pod = (service.meta or {}).get("pod-name", "")
+    return f"kubectl {verb} -n {shlex.quote(namespace_of(service))} {shlex.quote('pod/' + pod)}"

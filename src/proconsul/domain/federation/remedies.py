@@ -90,6 +90,28 @@ _TEXTS: dict[str, str] = {
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }
+_GUIDE = "docs/how-to/kubernetes.md"
+_KUBERNETES_TEXTS: dict[str, str] = {
+    Action.RESTART_AGENT: "run `kubectl delete pod -n {namespace} {servers}`",
+    Action.RESTART_GATEWAY: "run `kubectl rollout restart deployment -n {namespace} -l "
+    "component=mesh-gateway`",
+    Action.SET_GATEWAY_FLAG: "correct `meshGateway.wanAddress` in the Helm values, and run `helm upgrade`",
+    Action.SET_GATEWAY_TOKEN: "run `helm upgrade`, which creates the gateway's role and auth method again",
+    Action.ADD_GATEWAY: "set `meshGateway.enabled` in the Helm values, and read `kubectl logs -n {namespace} "
+    "-l component=mesh-gateway --all-containers --ignore-errors`",
+    Action.SET_PRIMARY_GATEWAYS: "set `global.federation.primaryGateways` to {command} and "
+    "`primaryDatacenter` to the present primary in the Helm values, and run `helm upgrade`",
+    Action.ENROL: f"renew the invitation, and delete the volume and the pod of {{where}} ({_GUIDE})",
+    Action.INSTALL_CERTIFICATE: "run `helm upgrade`, which issues a new certificate, and `kubectl rollout "
+    "restart statefulset -n {namespace} -l component=server`",
+    Action.SET_GOSSIP_KEY: "put that key into the Secret of `global.gossipEncryption`, delete "
+    "`serf/*.keyring` in each server's volume, and delete their pods",
+    Action.SET_CLOCK: "synchronise the clock of the Kubernetes node that runs {where}",
+    Action.FREE_DISK: "enlarge the PersistentVolumeClaim of {where}",
+    Action.RESTORE: f"install it again and restore a snapshot ({_GUIDE})",
+    Action.RESTORE_ANEW: f"install it again and restore a snapshot ({_GUIDE})",
+}
+"""The steps that differ where the Helm chart has installed the servers or gateways."""
 
 
 class Step(ReportRecord, frozen=True):
@@ -104,13 +126,20 @@ class Step(ReportRecord, frozen=True):
     condition: str = ""
     """Completes "If ...". The step always applies if this is empty."""
     note: str = ""
+    namespace: str = ""
+    """The Kubernetes namespace if the step concerns pods."""
 
     @property
     def text(self) -> str:
         """The step as a clause. Names come from registrations, so commands are quoted for the shell."""
         datacenter = self.datacenter or "the primary"
         words = (word if word in _PLACEHOLDERS else shlex.quote(word) for word in self.argv)
-        return _TEXTS[self.action].format(
+        template = _TEXTS[self.action]
+        if self.namespace and self.action in _KUBERNETES_TEXTS:
+            template = "in the cluster of {datacenter}, " + _KUBERNETES_TEXTS[self.action]
+        return template.format(
+            namespace=shlex.quote(self.namespace),
+            servers=f"-- {shlex.join(self.nodes)}" if self.nodes else "-l component=server",
             where=" and ".join(self.nodes) or f"{self.machines} of {datacenter}",
             datacenter=datacenter,
             command=" ".join(words),

@@ -95,8 +95,11 @@ class StatusReporter:
         await load(_INSPECTION)
         await load("proconsul.federation.status.collector")
         from proconsul.federation.status.collector import gather
+        from proconsul.federation.status.kubernetes import Clusters
 
-        return await gather(self._vantage(is_quiet=is_quiet), list(self._servers()), deadline)
+        vantage, wan = self._vantage(is_quiet=is_quiet), self._network.gossip.wan
+        report = await gather(vantage, list(self._servers()), deadline)
+        return Clusters.of(vantage.states, wan.members() if wan else ()).adapt(report)
 
     async def inspect(self, request: InspectRequest, _call: Call) -> ServerReport:
         """Returns this server's part in the report of another one."""

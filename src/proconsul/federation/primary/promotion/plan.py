@@ -15,6 +15,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.kubernetes import NAMESPACE_TAG
 from proconsul.domain.federation.promotion import (
     MANUAL_PROCEDURE,
     PromoteRequest,
@@ -158,6 +159,14 @@ class Planner:
                 is_old = isinstance(facts, UnknownMethodError)
                 remedy = "upgrade it first" if is_old else "use a global token"
                 yield f"{name} cannot be inspected ({facts}): {remedy}", is_old or is_party
+        for name in sorted(
+            {row.tags.get("dc", "") for row in members if NAMESPACE_TAG in row.tags}
+        ):
+            yield (
+                f"{name} runs on Kubernetes, where new gateways and injectors can log in only after a"
+                " `helm upgrade` that names the new primary (docs/how-to/kubernetes.md)",
+                False,
+            )
         if consul:
             names = ", ".join(sorted(set(consul))[:NAMES_MAX])
             yield (
