@@ -51,3 +51,16 @@ def test_calls_work_again_after_the_clocks_are_corrected(
     for machine in (s1, t1, c2):
         machine.restart()
     federation.until(lambda: t1.status() and web.calls(api))
+
+
+def test_a_leaf_from_a_jump_between_two_checks_of_the_clock_is_replaced(
+    federation: Federation,
+) -> None:
+    (s1,), path = federation.add_datacenter("dc1", s1="server"), "/v1/agent/connect/ca/leaf/"
+    s1.get(path + "web")
+    federation.sleep(0.5)
+    s1.clock_offset_s = 86400
+    early = s1.get(path + "api")["ValidAfter"]
+    federation.sleep(0.1)
+    s1.clock_offset_s = 0
+    federation.until(lambda: s1.get(path + "api")["ValidAfter"] < early, 10)

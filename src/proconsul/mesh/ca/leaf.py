@@ -32,7 +32,7 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
-from proconsul.runtime.wall_clock import until_clock_jumps
+from proconsul.runtime.wall_clock import WallClock, until_clock_jumps
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -105,7 +105,7 @@ class LeafManager:
     ) -> None:
         """`cache` has the roots of our `datacenter`; `wall` gives seconds since the epoch."""
         self._caller, self._cache, self._scope = caller, cache, scope
-        self._rng, self._wall = rng, wall
+        self._rng, self._wall = rng, WallClock(wall)
         self._roots_request = DCSpecificRequest(datacenter=datacenter)
         self._roots_changed = Signal()
         self._following: asyncio.Task[None] | None = None
