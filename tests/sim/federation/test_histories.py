@@ -19,6 +19,9 @@ SHRUNK = {
     "the primary returns with a retired root, and knows no other datacenter": (
         "0 single single; rotate +15; lose_disk dc1 1 +1"
     ),
+    "a revoked gateway still answers at the address in primary_gateways": (
+        "1140 gateway single; promote dc2 +40; revoke a2 +1; promote dc1 +0"
+    ),
 }
 
 

@@ -330,7 +330,7 @@ class DatacenterStatus:
             yield self._local_failure(home)
             if not any(outcome.is_ok for outcome in self._servers):
                 yield next((outcome.failure for outcome in self._servers), None)
-            yield from (self._group.announced(outcome.banner) for outcome in self._through.values())
+            yield from self._announced()
             yield self._group.lost_agent() if self._group.has_lost_agents else None
         if self._is_own and self._used:
             yield self._local_failure(home)
@@ -340,6 +340,15 @@ class DatacenterStatus:
         for member, outcome in zip(self._members, self._servers, strict=True):
             ours = home._name, self._server.node
             yield faults.clock_skew(ours, (self._name, member.node), outcome.clock_ahead_s)
+
+    def _announced(self) -> list[Failure | None]:
+        """Returns the faults in the banners. A configured address counts only if no other has a banner.
+
+        It may still lead to a revoked gateway, whose fault is not that of the registered ones.
+        """
+        banners = {gateway: o.banner for gateway, o in self._through.items() if o.banner}
+        current = [gateway for gateway in banners if gateway.source is not GatewaySource.CONFIGURED]
+        return [self._group.announced(banners[gateway]) for gateway in current or banners]
 
 
 def _is_local(gateway: Gateway) -> bool:
