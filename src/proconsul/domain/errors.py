@@ -186,6 +186,12 @@ class EnrolmentRefusedError(RefusalError):
     MESSAGE = "enrolment refused"
 
 
+class GrantRefusedError(RefusalError):
+    """Service names cannot be granted to a machine, or withdrawn from it."""
+
+    MESSAGE = "cannot change the service names"
+
+
 class ReplacedError(RefusalError):
     """The caller is a machine whose name another one has taken."""
 

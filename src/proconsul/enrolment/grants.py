@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.grants import (
     MANAGED_BY,
@@ -17,7 +18,7 @@ from proconsul.domain.enrolment.grants import (
 )
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import Machine
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.kinds import DELETE, UPSERT_CAS, WILDCARD
@@ -36,11 +37,11 @@ log = logging.getLogger("proconsul.enrolment")
 
 
 def check_servers(context: ServerContext) -> None:
-    """Raises `ProconsulError` while a server of any datacenter is too old for grants and their entries."""
+    """Raises `GrantRefusedError` without the managed CA, or while a server anywhere is too old."""
     if not context.config.agent_ca.enabled:
-        raise UnmanagedError(context.datacenter)
-    sample = ConfigEntryRequest(UPSERT_CAS, context.datacenter, _failover_entry(WILDCARD))
-    context.replicas.check_command(MessageType.CONFIG_ENTRY, sample)
+        raise GrantRefusedError(str(UnmanagedError(context.datacenter)))
+    if problem := context.replicas.refusal_anywhere(Capability.GRANTS, "does not know grants"):
+        raise GrantRefusedError(problem)
 
 
 def _failover_entry(name: str) -> ServiceFailoverConfigEntry:
@@ -60,10 +61,12 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
         record.members(request.target, request.node) if request.target and request.node else []
     )
     if not holders:
-        raise DomainError(f"no machine {name!r} is active: see `proconsul machines list`")
+        raise GrantRefusedError(f"no machine {name!r} is active: see `proconsul machines list`")
     for service in request.services if request.withdraw else ():
         if not any(record.grant(row.enrolment_id, service).changes for row in holders):
-            raise DomainError(f"{service} was not granted to {name}: see `proconsul machines list`")
+            raise GrantRefusedError(
+                f"{service} was not granted to {name}: see `proconsul machines list`"
+            )
     for machine in holders:
         await _commit(context, machine, request.services, is_active=not request.withdraw)
     await tokens.reconcile(context)
@@ -84,10 +87,13 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Machin
 async def _commit(
     context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
 ) -> None:
-    """Grants or withdraws names, on the primary's leader. Raises `DomainError` for too many."""
+    """Grants or withdraws names, on the primary's leader. Raises `GrantRefusedError` for too many."""
     record, owner = context.membership.refresh(), machine.enrolment_id
     if is_active:
-        check_names({*services, *record.granted().get(owner, ())})
+        try:
+            check_names({*services, *record.granted().get(owner, ())})
+        except DomainError as error:
+            raise GrantRefusedError(str(error)) from None
     rows = [record.grant(owner, name).switched(is_active=is_active) for name in services]
     # A later grant must not make these secrets valid again.
     ended = [

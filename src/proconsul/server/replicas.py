@@ -78,6 +78,11 @@ class ReplicaTracker:
                 raise StateError(problem)
         return needs
 
+    def refusal_anywhere(self, needed: Capability, consequence: str) -> str:
+        """Returns the error if a server here, or one of ours elsewhere, lacks a capability, or ""."""
+        sets = self.current(), *self._our_secondaries()
+        return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), "")
+
     def _our_secondaries(self) -> Iterator[ServerSet]:
         """Yields our servers in other datacenters. No upgrade would give Consul's the capability."""
         for name in self._router.datacenters():
