@@ -179,11 +179,19 @@ class ClientCore:
         """
         while True:
             await asyncio.sleep(REJOIN_S)
+            self._ask_namesakes()
             if self.is_ready() or not self._failed_servers:
                 continue
             if self._rng.random() * self.lan.member_count() < REJOINS_MAX:
                 with suppress(ProconsulError):
                     await self.lan.join([self._rng.choice(list(self._failed_servers.values()))])
+
+    def _ask_namesakes(self) -> None:
+        """Gossip ignores a second server of one name, which may prove that it has replaced the first."""
+        if (namesakes := self.lan.take_namesakes()) and self.server_keys:
+            for server in self.router.servers(self.config.identity.datacenter):
+                if claimed := namesakes.get(server.node):
+                    self.server_keys.ask((claimed[0], server.address[1]))
 
     async def _measure(self) -> None:
         while True:

@@ -58,7 +58,8 @@ class Rejoiner:
         """A loop of servers, since Serf's own reconnects do not report keys. Clients have such a loop."""
         while True:
             await asyncio.sleep(REJOIN_S)
-            if namesake := self._lan.take_namesake():  # One of the two learns that it was replaced.
+            if namesake := self._lan.take_namesakes().get(self._lan.local().name):
+                # One of the two learns that it was replaced.
                 with suppress(ProconsulError, OSError):
                     await self._introduce(
                         Destination(self._datacenter, "", (namesake[0], self._rpc_port))

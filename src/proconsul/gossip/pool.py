@@ -420,11 +420,11 @@ class GossipPool:
         """Returns True while the members that were known before the start are being tried."""
         return self._machine().rejoiner.is_trying
 
-    def take_namesake(self) -> tuple[str, int] | None:
-        """Returns the address of a node that has claimed our name since the last call. It is only a hint."""
+    def take_namesakes(self) -> dict[str, tuple[str, int]]:
+        """Returns the addresses that have claimed members' names since the last call. They are hints."""
         node = self._machine().node
-        address, node.namesake = node.namesake, None
-        return address
+        found, node.namesakes = node.namesakes, {}
+        return found
 
     def local(self) -> Member:
         """Returns this node."""

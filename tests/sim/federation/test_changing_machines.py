@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from itertools import pairwise
 
 import pytest
@@ -162,6 +163,58 @@ def test_the_only_server_of_a_secondary_is_replaced_under_its_name(
     until_whole(federation)
     app.run("kv put later yes")
     assert new.run("kv get later") == "yes\n"
+
+
+def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redirected_client(
+    federation: Federation,
+) -> None:
+    s1, app, old = federation["s1"], federation["app"], federation["t1"]
+    old.power_off()
+    federation.until(lambda: s1.try_run("members -wan -status failed"))
+    new = federation.machine("dc2", "t1", BOTH)
+    app.power_off()
+    assert new.set_up(f"-start-empty -join {federation.invite('dc2')}")
+    federation.until(new.is_ready)
+    s1.power_off()
+    federation.cut([old], [new])
+    federation.cut([new], [old])
+    old.power_on()
+    app.power_on()
+    federation.sleep(2)
+    assert "that it was not replaced" in old.try_run("kv put early yes").output
+    assert app.converge(f"-via {new.address}")
+    federation.sleep(15)
+    app.try_run("kv put later yes")
+    assert old.http("GET", "/v1/kv/later").status == 404
+
+
+def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: Federation) -> None:
+    federation["s1"].power_off()
+    (t1 := federation["t1"]).restart()
+    federation.until(t1.is_ready, 5)
+    assert "that it was not replaced" in t1.try_run("kv put early yes").output
+    federation.sleep(8)  # The write was held for 7 s.
+    t1.run("kv put later yes")
+
+
+def test_the_status_reports_a_replacement_that_a_lost_primary_has_forgotten(
+    federation: Federation,
+) -> None:
+    s1, t1, old = federation["s1"], federation["t1"], federation.add("dc1", "job", C)
+    federation.sleep(5)
+    snapshot = federation.snapshot("dc1")
+    old.power_off()
+    t1.power_off()
+    federation.sleep(30)
+    federation.add("dc1", "job", C)
+    s1.lose_disk()
+    t1.power_on()
+    federation.rebuild(s1, snapshot)
+    federation.until(lambda: "machine-namesake" in s1.status().output)
+    old.power_on()
+    s1.run(re.findall(r"`proconsul (machines revoke [^`]*-key [^`]*)`", s1.status().output)[0])
+    federation.until(lambda: not old.running, 30)
+    until_whole(federation)
 
 
 def test_no_server_starts_empty_beside_another(federation: Federation) -> None:

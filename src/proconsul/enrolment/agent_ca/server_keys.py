@@ -29,7 +29,7 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
 
@@ -60,12 +60,15 @@ class ServerKeys:
 
         def refusal(peer: PeerInfo) -> str:
             if (reason := admission.refusal(peer)) and peer.key_id not in known:
-                server = Destination(self._identity.datacenter, "", peer.address)
-                self.hints.add(host_port(peer.address), server, "")
+                self.ask(peer.address)
             return reason
 
         self._tls.servers.refusal = refusal
         self._pool.refuse(refusal)
+
+    def ask(self, address: Address) -> None:
+        """Fetches the list of an unknown server once, in the background."""
+        self.hints.add(host_port(address), Destination(self._identity.datacenter, "", address), "")
 
     async def _follow_hint(self, server: Destination, digest: str) -> None:
         if not digest:

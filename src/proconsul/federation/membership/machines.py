@@ -73,8 +73,10 @@ class _Machines:
         async with self._revoking:
             if not (rows := self._select(request)):
                 return m.RevocationReport(self._unknown(request))
-            is_member = any(map(self._membership.current.belongs, rows))
-            if is_member and (objection := await self._release(rows[0], request)):
+            holders = self._membership.current.members(target, request.node)
+            # The vote and the gateway under a name are those of its latest holder.
+            is_latest = max(holders, key=lambda row: row.enrolled_s, default=None) in rows
+            if is_latest and (objection := await self._release(rows[0], request)):
                 return m.RevocationReport(f"{objection}, or repeat this with -force")
             used = self._membership.current.invitations_of(rows[0])
             invitations = [] if request.keep_invitation else sorted(used)

@@ -3,12 +3,15 @@
 `setup -from-snapshot` merges the copies of the membership record that it can reach. The others may be
 reachable only through this datacenter's gateways, which need a server. Those are therefore served first.
 All other callers see a datacenter without a leader, and keep their cached data.
+
+An only server also withholds some writes after each start, since it may have been replaced (ADR 42).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -42,6 +45,18 @@ _ENROLMENT = (
 """The only fenced writes that pass, because a lost gateway has to be replaced first."""
 _WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK)
 """A sidecar accepts no calls without its intentions, and a mesh gateway needs none."""
+CONFIRM_S = 15.0
+"""How long an only server waits for another datacenter after its start. It must also work without any."""
+_UNREPEATED = frozenset(
+    method.name
+    for method in (
+        methods.KVS_APPLY,
+        methods.TXN_APPLY,
+        methods.SESSION_APPLY,
+        methods.PREPARED_QUERY_APPLY,
+    )
+)
+"""Neither anti-entropy nor replication would bring these writes to a successor."""
 
 
 class RecoveryGate:
@@ -52,6 +67,7 @@ class RecoveryGate:
     ) -> None:
         self._context, self._lan, self._exchange = context, lan, exchange
         self._awaited: tuple[str, ...] = ()
+        self._confirm_until = math.inf
 
     def subsystem(self) -> Subsystem:
         """Returns the loops. There are none without the managed CA."""
@@ -68,6 +84,11 @@ class RecoveryGate:
         if peer and method is methods.ENROLMENT_GOSSIP_KEYS:
             self._require_listed(peer)
         is_empty, name = self._context.is_empty, self._context.datacenter
+        if method and method.name in _UNREPEATED and self._may_be_replaced():
+            raise NoLeaderError(
+                f"the only server of {name} has just started, and waits up to {CONFIRM_S:g} s for"
+                " another datacenter to confirm that it was not replaced: try again"
+            )
         if not (is_empty or self._awaited) or (method and not method.needs_state):
             return
         if is_empty:
@@ -78,6 +99,14 @@ class RecoveryGate:
                 f"{name} was set up from a snapshot, and waits up to {WAIT_S:g} s for"
                 f" {', '.join(self._awaited)}: start a gateway of {name}, and try again"
             )
+
+    def _may_be_replaced(self) -> bool:
+        """An only server elects itself, so no quorum keeps it from competing with a successor."""
+        if self._exchange.exchanged_at or asyncio.get_running_loop().time() > self._confirm_until:
+            return False
+        record = self._context.membership.current
+        places = [row.datacenter for row in record.members() if row.is_server]
+        return record.is_strict and places.count(self._context.datacenter) == 1 < len(places)
 
     def _require_listed(self, peer: PeerInfo) -> None:
         """During an upgrade, a connection needs only a certificate, which a revoked machine may have."""
@@ -92,6 +121,7 @@ class RecoveryGate:
         )
 
     async def _follow_record(self) -> None:
+        self._confirm_until = asyncio.get_running_loop().time() + CONFIRM_S
         while True:
             found = self._context.store.metadata.get(RECOVERY)
             self._awaited = found.value.awaited if found.value else ()

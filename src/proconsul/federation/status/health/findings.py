@@ -15,6 +15,7 @@ class Finding(StrEnum):
     STALLED = "server-stalled"
     REPLICATION = "replication"
     AUTHORITY_INVALID = "authority-invalid"
+    MACHINE_NAMESAKE = "machine-namesake"
     MACHINE_SILENT = "machine-silent"
     MACHINE_LOCKED_OUT = "machine-locked-out"
     MACHINE_TOKEN = "machine-token"

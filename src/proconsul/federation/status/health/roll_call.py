@@ -36,11 +36,13 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Probe]:
 
     An agent of an older build does not know the query, and only has to be alive in gossip.
     """
-    listed = {row.node: row for row in context.membership.refresh().members(context.datacenter)}
+    members = context.membership.refresh().members(context.datacenter)
+    listed = {row.node: row for row in sorted(members, key=lambda row: row.enrolled_s)}
     alive = {m.name.lower(): m for m in lan.members() if m.status is MemberStatus.ALIVE}
     capable = {node for node, member in alive.items() if _checks_itself(member)}
     checks = await _ask(lan, capable & listed.keys(), len(capable))
-    gateways, found = context.store.catalog.mesh_gateways().value, list[Probe]()
+    gateways = context.store.catalog.mesh_gateways().value
+    found = [_namesake(row) for row in members if row.enrolment_id != listed[row.node].enrolment_id]
     leader, now_s = context.config.identity.node_name, context.unix_ns() / 1e9
     for node, machine in listed.items():
         if check := checks.get(node):
@@ -72,6 +74,16 @@ async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, S
                 if check.rpc_error != TOO_SLOW or node.lower() not in checks:
                     checks[node.lower()] = check
     return checks
+
+
+def _namesake(earlier: ListedMachine) -> Probe:
+    """An operator decides, because a revocation is final, and a wrong clock can reverse the order."""
+    name, key = f"{earlier.datacenter}/{earlier.node}", earlier.key_id[:16]
+    return Finding.MACHINE_NAMESAKE.row(
+        f"two machines are listed as {earlier.node}, since the record of a replacement was lost."
+        f" The one with the key {key} was enrolled first",
+        remedies.run("", "machines", "revoke", "-keep-invitation", "-key", key, name),
+    )
 
 
 def _silent(machine: ListedMachine, is_alive: bool) -> Probe:

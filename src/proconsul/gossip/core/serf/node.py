@@ -75,8 +75,8 @@ class SerfNode:
         self.joins_ignoring_old: set[int] = set()
         self.queries = Queries(self)
         self.snapshot = previous
-        self.namesake: tuple[str, int] | None = None
-        """The address of another node that has claimed this node's name."""
+        self.namesakes: dict[str, tuple[str, int]] = {}
+        """By the name of a member, which may be this node: another address that has claimed it."""
         self._outputs: list[SerfOutput | LeaveDone] = []
         self._lines: list[str] = []
         self._durable = False
@@ -245,11 +245,11 @@ class SerfNode:
 
     def name_conflict(self, name: str, existing: tuple[str, int], other: tuple[str, int]) -> None:
         """Handles two nodes with the same name. We know it at `existing`; another is at `other`."""
+        self.namesakes[name] = other
         if name != self.config.node_name:
             claims = host_port(existing), host_port(other)
             self.log.warning("name conflict: %r is claimed by %s and %s", name, *claims)
             return
-        self.namesake = other
         self.log.error(
             "node name conflicts with another node at %s. Names must be unique! "
             "(Resolution enabled: False)",
