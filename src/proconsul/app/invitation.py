@@ -8,6 +8,7 @@ import logging
 from pathlib import Path
 
 from proconsul.cluster import tls_files
+from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import (
     NEEDS_STATE,
@@ -17,7 +18,6 @@ from proconsul.domain.enrolment.machines import (
     token_kinds,
 )
 from proconsul.domain.errors import EnrolmentRefusedError
-from proconsul.domain.federation.kubernetes import CLUSTER
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.pki import agent_ca

@@ -7,12 +7,12 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
+from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.enrolment.machines import Enrolment, Site, SiteRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
-from proconsul.domain.federation.kubernetes import CLUSTER
 from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import grants, invitations, provisioning, roles, tokens

@@ -16,10 +16,10 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_time
+from proconsul.domain.catalog.kubernetes import ANY_NODE, CLUSTER
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.machines import AGENT, POLICY_RULES, REPLICATION, token_kinds
 from proconsul.domain.enrolment.token_owners import TokenOwner
-from proconsul.domain.federation.kubernetes import ANY_NODE, CLUSTER
 from proconsul.domain.federation.membership import ListedMachine, ListedToken
 from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.domain.log.messages import MessageType

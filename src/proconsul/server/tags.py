@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cluster.tags import agent_tags
-from proconsul.domain.federation.kubernetes import NAMESPACE_TAG, namespace_of_server
+from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG, namespace_of_server
 from proconsul.server.config import ServerConfig
 
 RAFT_PROTOCOL = 3

@@ -33,7 +33,6 @@ def agent(text: str, *argv: str) -> Loaded:
     "text",
     [
         "raft_boltdb { NoFreelistSync = true }",
-        "performance { enable_xds_load_balancing = true }",
         'federation_state_anti_entropy_sync_interval = "5s"',
         'reporting { snapshot_retention_time = "1h" }',
     ],
@@ -345,7 +344,12 @@ def test_only_the_tls_section_makes_grpc_verify_clients(
         (_DEFAULTS, -1, -1, ""),
         ("server = true", -1, -1, ""),
         (_DEFAULTS + "server = true", -1, 8503, ""),
-        (_DEFAULTS + 'server = true client_addr = "0.0.0.0"', -1, 8503, "any client gets the keys"),
+        (
+            _DEFAULTS + 'server = true client_addr = "0.0.0.0"',
+            -1,
+            8503,
+            "any client gets a certificate",
+        ),
         (_DEFAULTS + "server = true ports {{ grpc_tls = -1 }}", -1, -1, ""),
         (_DEFAULTS + " ports {{ https = 8501 grpc = 8502 grpc_tls = 8503 }}", 8502, 8503, ""),
         (_PAIR + " ports {{ https = 8501 grpc = 8502 grpc_tls = -1 }}", 8502, -1, "in plaintext"),

@@ -7,8 +7,8 @@ import re
 import uuid
 
 from proconsul.cli.errors import UsageError
+from proconsul.domain.catalog.kubernetes import is_namespace
 from proconsul.domain.enrolment.invitations import InvitationLine
-from proconsul.domain.federation.kubernetes import is_namespace
 from proconsul.util.address import host_port
 
 CHART_VERSION = "1.9.3"

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.federation.kubernetes import kubectl, namespace_of
+from proconsul.domain.catalog.kubernetes import kubectl, namespace_of
 from proconsul.domain.federation.remedies import remedy_text, restart_agent
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of

@@ -23,10 +23,10 @@ from proconsul.diagnostics.explanation.instances import (
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
 from proconsul.domain.base import prepared
+from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
-from proconsul.domain.federation.kubernetes import namespace_of
 from proconsul.domain.federation.remedies import look_there, remedy_text, restart_agent
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget

@@ -14,7 +14,7 @@ from proconsul.diagnostics.explanation.instances import (
 )
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.federation.kubernetes import namespace_of
+from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest

@@ -12,10 +12,10 @@ from collections.abc import Collection
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim
 from proconsul.domain.errors import EnrolmentRefusedError
-from proconsul.domain.federation.kubernetes import CLUSTER
 from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
 

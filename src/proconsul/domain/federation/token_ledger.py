@@ -10,9 +10,9 @@ import hashlib
 from collections import defaultdict
 
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.catalog.kubernetes import cluster_of
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
-from proconsul.domain.federation.kubernetes import cluster_of
 from proconsul.domain.federation.membership import ListedMachine, ListedToken, Membership, Revoked
 
 

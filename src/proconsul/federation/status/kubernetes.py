@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from proconsul.domain.federation import kubernetes as k8s
+from proconsul.domain.catalog import kubernetes as k8s
 from proconsul.domain.federation.remedies import (
     SECRET_FILE,
     WAN_ADDRESS,

@@ -13,9 +13,9 @@ from proconsul.cluster.role_hints import FETCH_S
 from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.domain.federation.kubernetes import NAMESPACE_TAG
 from proconsul.domain.federation.promotion import (
     MANUAL_PROCEDURE,
     PromoteRequest,

@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from proconsul.domain.acl import requests as r
-from proconsul.domain.federation.kubernetes import cluster_of
+from proconsul.domain.catalog.kubernetes import cluster_of
 from proconsul.domain.federation.states import (
     FEDERATION_DELETE,
     FederationState,
