@@ -1,4 +1,4 @@
-"""Datacenters on the loopback and simulated Envoys, for `bench.mesh`. This module measures nothing."""
+"""Datacenters on the loopback and simulated Envoys, for benchmarks. This module measures nothing."""
 
 from __future__ import annotations
 
@@ -157,8 +157,8 @@ class Stream:
         self._subscribed: dict[str, set[str]] = defaultdict(set)
         self._changed = asyncio.Event()
 
-    async def run(self, host: str, proxy_id: str) -> None:
-        """Follows the agent until it is cancelled."""
+    async def run(self, host: str, proxy_id: str, token: str = "", node_name: str = "") -> None:
+        """Follows the agent until it is cancelled. With `node_name`, the proxy is one of the catalog."""
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1),
                    ("grpc.enable_http_proxy", 0), ("grpc.initial_reconnect_backoff_ms", 100)]  # fmt: skip
         options.append(("grpc.http2.bdp_probe", 0))  # Envoy sends no such pings
@@ -167,8 +167,11 @@ class Stream:
                 f"/{SERVICE}/DeltaAggregatedResources",
                 DeltaDiscoveryRequest.SerializeToString,
                 DeltaDiscoveryResponse.FromString,
-            )(wait_for_ready=True)
-            await call.write(DeltaDiscoveryRequest(type_url=CLUSTER, node={"id": proxy_id}))
+            )(wait_for_ready=True, metadata=[("x-consul-token", token)] if token else None)
+            first = DeltaDiscoveryRequest(type_url=CLUSTER, node={"id": proxy_id})
+            if node_name:
+                first.node.metadata.update({"node_name": node_name})
+            await call.write(first)
             await call.write(DeltaDiscoveryRequest(type_url=LISTENER))
             async for response in call:
                 for reply in self._replies(response):
@@ -178,6 +181,8 @@ class Stream:
         kind, wanted = response.type_url, defaultdict(set)
         bodies = {entry.name: entry.resource.value for entry in response.resources}
         self.resources[kind].update(bodies)
+        for name in response.removed_resources:
+            self.resources[kind].pop(name, None)
         self._latest[kind] = list(bodies.values())
         self.received += len(bodies) + len(response.removed_resources)
         self._changed.set()
@@ -212,9 +217,11 @@ class Stream:
             await self._changed.wait()
 
 
-async def all_reach(streams: Iterable[Stream], holds: Callable[[Stream], bool]) -> None:
-    """Waits until the condition holds for every stream. Raises `TimeoutError` after a minute."""
-    async with asyncio.timeout(START_S):
+async def all_reach(
+    streams: Iterable[Stream], holds: Callable[[Stream], bool], timeout_s: float = START_S
+) -> None:
+    """Waits until the condition holds for every stream. Raises `TimeoutError`."""
+    async with asyncio.timeout(timeout_s):
         for stream in streams:
             await stream.wait(holds)
 
