@@ -213,14 +213,21 @@ class TokenResolver:
             self._source.on_change(self._changed)
         return self._changes
 
-    def _changed(self) -> None:
+    def _changed(self, secrets: set[str] | None) -> None:
         self._following = False
-        self.forget_all()
+        if secrets is None or ANONYMOUS_SECRET in secrets:
+            self.forget_all()
+            return
+        self._follow()  # the other tokens stay cached
+        self._changes += 1
+        self.watches.recheck(secrets)
+        for secret in secrets:
+            self._known.pop(secret, None)
 
     def forget_all(self) -> None:
         """Resolves every token again at its next use, including those of blocking queries."""
         self._changes += 1
-        self.watches.acls_changed.set()
+        self.watches.recheck()
         self._known.clear()
 
     async def _authorizer_of(self, policies: list[ACLPolicy]) -> Authorizer:

@@ -47,8 +47,11 @@ class TokenSource(Protocol):
         """Returns True if it is known that nobody has created the first token yet."""
         ...
 
-    def on_change(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` once, as soon as any result may have changed."""
+    def on_change(self, callback: Callable[[set[str] | None], None]) -> None:
+        """Calls `callback` once, as soon as any result may have changed.
+
+        It gets the secrets of the tokens that have changed, or None if any token may be affected.
+        """
         ...
 
 
@@ -67,7 +70,7 @@ class NothingKnown:
     def needs_bootstrap(self) -> bool:
         return False
 
-    def on_change(self, callback: Callable[[], None]) -> None:
+    def on_change(self, callback: Callable[[set[str] | None], None]) -> None:
         """Nothing ever changes."""
 
 

@@ -1,7 +1,7 @@
 """Interrupts blocking queries when the permissions of their token change.
 
 Their results change with the permissions, but their watches only cover the rows. After a change of the ACLs,
-each token is resolved once, however many queries use it. Consul has no counterpart.
+each affected token is resolved once, however many queries use it. Consul has no counterpart.
 """
 
 from __future__ import annotations
@@ -11,11 +11,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import ProconsulError
 
 PAUSE_S = 0.5
 """Changes of the ACLs within this time are handled together."""
+SUSPECTS_MAX = 4096
+"""If more tokens than this change together, all are checked."""
 
 
 class TokenWatches:
@@ -25,7 +28,17 @@ class TokenWatches:
         """`resolve(token)` must return the same object for as long as the permissions are the same."""
         self._resolve = resolve
         self._queries: dict[str, dict[TimeLimit, Authorizer]] = {}
-        self.acls_changed = asyncio.Event()
+        self._changed = asyncio.Event()
+        self._suspects: set[str] | None = set()
+        """The tokens to check next; None for all."""
+
+    def recheck(self, tokens: set[str] | None = None) -> None:
+        """Notes that the permissions of these tokens, or of any token, may have changed."""
+        if tokens is None or self._suspects is None or len(self._suspects) > SUSPECTS_MAX:
+            self._suspects = None
+        else:
+            self._suspects |= tokens
+        self._changed.set()
 
     @contextmanager
     def while_unchanged(self, token: str, authorizer: Authorizer) -> Iterator[None]:
@@ -47,9 +60,13 @@ class TokenWatches:
     async def run(self) -> None:
         """Checks the tokens after each change of the ACLs, until it is cancelled."""
         clock = asyncio.get_running_loop().time
-        while await self.acls_changed.wait():
-            self.acls_changed.clear()
-            for token in list(self._queries):
+        while await self._changed.wait():
+            self._changed.clear()
+            suspects, self._suspects = self._suspects, set()
+            for token in (
+                list(self._queries) if suspects is None else sorted(self._queries.keys() & suspects)
+            ):
+                await checkpoint()
                 current = None
                 with suppress(ProconsulError):
                     current = await self._resolve(token)

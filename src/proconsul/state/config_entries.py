@@ -23,13 +23,27 @@ from proconsul.domain.mesh.config_entries.messages import (
 )
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
 from proconsul.domain.mesh.config_entries.proxy_defaults import default_protocol
+from proconsul.domain.mesh.config_entries.resolve import Find
 from proconsul.domain.mesh.intentions.mutation import written_over
 from proconsul.domain.mesh.virtual_ips import ENABLED_FOR_GATEWAYS
-from proconsul.state import config_graph, gateways, intention_graph, kept, virtual_ips
+from proconsul.state import (
+    config_graph,
+    gateways,
+    intention_graph,
+    intention_index,
+    kept,
+    virtual_ips,
+)
 from proconsul.state.catalog.services import retag_gateway
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
+from proconsul.state.tables import (
+    CONFIG_ENTRIES,
+    INTENTION_ENTRIES,
+    INTENTIONS_TO,
+    Tables,
+    entry_key,
+)
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
@@ -103,7 +117,7 @@ def _delete(tx: Transaction, kind: str, name: str) -> None:
     config_graph.check(tx.t, kind, name, None)
     intention_graph.check(tx.t, kind, name, None)
     gateways.entry_deleted(tx, kind, name)
-    _clear(tx, entry_key(kind, name))
+    _before_change(tx, entry_key(kind, name), None)
     entry = tx.t.config_entries[entry_key(kind, name)]
     tx.remove(tx.t.config_entries, entry_key(kind, name))
     if virtual_ips.holds_address(entry):
@@ -126,10 +140,15 @@ def _index_of(kind: str) -> str:
     return INTENTION_ENTRIES if kind == c.SERVICE_INTENTIONS else CONFIG_ENTRIES
 
 
+def _watch_key(kind: str, name: str) -> tuple[str, str]:
+    """Most readers look up several kinds for a name, so all kinds but intentions share a key."""
+    return INTENTIONS_TO if kind == c.SERVICE_INTENTIONS else CONFIG_ENTRIES, go_lower(name)
+
+
 def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
     """Inserts or replaces an entry that has its indexes."""
     key = entry_key(entry.KIND, entry.name)
-    _clear(tx, key)
+    _before_change(tx, key, entry)
     tx.put(tx.t.config_entries, key, entry)
     for service in entry.related_services():
         tx.put(tx.group(tx.t.config_references, service), key, None)
@@ -137,9 +156,12 @@ def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
         tx.put(tx.t.unknown, (_RECORD, key), unknown)
 
 
-def _clear(tx: Transaction, key: tuple[str, str]) -> None:
-    """Removes what is kept beside an entry."""
+def _before_change(tx: Transaction, key: tuple[str, str], new: c.ConfigEntry | None) -> None:
+    """Removes what is kept beside the present entry, and wakes the readers of its name."""
     entry = tx.t.config_entries.get(key)
+    if key[0] == c.SERVICE_INTENTIONS:
+        intention_index.note_entry(tx, key[1], entry, new)
+    tx.touch(_watch_key(*key))
     for service in () if entry is None else entry.related_services():
         tx.ungroup(tx.t.config_references, service, key)
     if (_RECORD, key) in tx.t.unknown:
@@ -208,12 +230,26 @@ class ConfigEntryQueries:
         return IndexedGenericConfigEntries(entries=tuple(entries), opaque=tuple(lacking))
 
     def get(self, kind: str, name: str) -> QueryResult[c.ConfigEntry | None]:
-        """Returns one entry. The case of letters in its name does not matter."""
+        """Returns one entry, and the watch of all. The case of letters in its name does not matter."""
         return self._result(kind, self.find(kind, name))
 
     def find(self, kind: str, name: str) -> c.ConfigEntry | None:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
         return self._tables().config_entries.get(entry_key(kind, name))
+
+    def read(self, compute: Callable[[Find], T], kind: str = "") -> QueryResult[T]:
+        """Returns `compute(find)`, with a watch for only the names that it has looked up.
+
+        The index is that of all entries, as in Consul, or that of intentions if they are the `kind`.
+        """
+        keys: dict[tuple[str, str], None] = {}
+
+        def find(kind: str, name: str) -> c.ConfigEntry | None:
+            keys[_watch_key(kind, name)] = None
+            return self.find(kind, name)
+
+        index, value, _ = self._result(kind, compute(find))
+        return QueryResult(index, value, Watch(self._watches, tuple(keys)))
 
     def had_later_kinds(self) -> bool:
         """Returns True if an entry that Consul 1.8 cannot read was ever written."""

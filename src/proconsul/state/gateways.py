@@ -235,6 +235,12 @@ def destinations(t: Tables) -> dict[str, DestinationConfig]:
     return {entry.name: found for entry in entries if (found := _destination(entry))}
 
 
+def destination_of(t: Tables, name: str) -> DestinationConfig | None:
+    """Returns the addresses that `service-defaults` with exactly this name define."""
+    entry = t.config_entries.get(entry_key(ServiceConfigEntry.KIND, name))
+    return _destination(entry) if entry and entry.name == name else None
+
+
 def _destination(entry: ConfigEntry | None) -> DestinationConfig | None:
     return (entry.destination or None) if isinstance(entry, ServiceConfigEntry) else None
 
@@ -301,6 +307,7 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> None:
     created = existing.create_index if existing is not None else index
     tx.put(tx.t.gateway_services, key, replace(row, create_index=created, modify_index=index))
     tx.put(tx.group(tx.t.gateway_names, key[1]), key, None)
+    tx.touch(("gateways-of", key[1]))
     _changed(tx, index)
 
 

@@ -26,7 +26,7 @@ from proconsul.domain.mesh.intentions.entries import (
 )
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.state import config_entries
+from proconsul.state import config_entries, intention_index
 from proconsul.state.intention_graph import misfit
 from proconsul.state.table import INTENTIONS, METADATA
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
@@ -81,7 +81,9 @@ def catch_up(tx: Transaction) -> None:
     """Call before a command of Consul 1.9 or later, whose leader may have restored such a snapshot."""
     if _looks_migrated(tx.t):
         for entry in _merged(tx.t):
-            tx.put(tx.t.config_entries, entry_key(entry.KIND, entry.name), entry)
+            key = entry_key(entry.KIND, entry.name)
+            intention_index.note_entry(tx, entry.name, tx.t.config_entries.get(key), entry)
+            tx.put(tx.t.config_entries, key, entry)
         finish(tx)
 
 

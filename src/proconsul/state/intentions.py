@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple, TypeVar, cast
 
 from msgspec import UNSET
@@ -25,8 +25,15 @@ from proconsul.domain.mesh.requests import IntentionMatchEntry, IntentionQueryEx
 from proconsul.state import config_entries, intention_migration
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_uuid, uuid_key
-from proconsul.state.table import INTENTIONS
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
+from proconsul.state.table import INTENTIONS, METADATA
+from proconsul.state.tables import (
+    CONFIG_ENTRIES,
+    INTENTION_ENTRIES,
+    INTENTIONS_FROM,
+    INTENTIONS_TO,
+    Tables,
+    entry_key,
+)
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
@@ -111,13 +118,11 @@ class Stored(NamedTuple):
 class IntentionQueries:
     """Reads of intentions."""
 
-    __slots__ = ("_ranked", "_ranked_version", "_sources", "_tables", "_watches")
+    __slots__ = ("_ranked", "_ranked_version", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
         self._ranked, self._ranked_version = Ranked(), (-1, 0)
-        self._sources: dict[tuple[int, bool, str, int], list[Intention]] = {}
-        """The converted sources of each entry, by the state's generation and the entry's name and index."""
 
     @property
     def is_migrated(self) -> bool:
@@ -126,23 +131,64 @@ class IntentionQueries:
 
     def all(self) -> Steps[QueryResult[Ranked]]:
         """Returns all intentions in the order in which they decide. They are sorted once per change."""
-        result = self._result(self._ranked)
-        generation = self._watches.generation
-        version = (generation, self._tables().max_index(*_INDEXES))
-        if self._ranked_version == version:
-            return result
-        rows, entries = self.stored().value
-        is_migrated = self.is_migrated  # the migration adds sources without a new index
-        converted, sources = {}, []
-        for entry in entries:
-            key = (generation, is_migrated, entry.name, entry.modify_index)
-            converted[key] = self._sources.get(key) or intentions_of(entry)
-            sources += converted[key]
+        if self._ranked_version != self._version():
+            yield from self._prepare(self._destinations())
+        if self._ranked_version != self._version():
+            rows = (row for name in self._destinations() for row in self.to(name).all)
+            self._ranked = Ranked(rows, is_migrated=self.is_migrated)
+            self._ranked_version = self._version()
+        return self._result(self._ranked)
+
+    def matching(
+        self, side: str, entry: IntentionMatchEntry, *, only_verdicts: bool = False
+    ) -> Steps[QueryResult[list[Intention]]]:
+        """Returns the intentions that match a source or a destination, in the order in which they decide.
+
+        The result is that of the last step. With `only_verdicts`, the watch of a source ignores the other
+        sources of its entries, although they change the modify index of its intentions.
+        """
+        names, is_source = (go_lower(entry.name), ixn.WILDCARD), side == ixn.MATCH_SOURCE
+
+        def destinations() -> Iterable[str]:
+            by_source = self._tables().intention_sources
+            called = (to for name in names for to, _ in by_source.get(name, ()))
+            return dict.fromkeys(called if is_source else names)
+
+        yield from self._prepare(destinations())
+        rows = (row for name in destinations() for row in self.to(name).matching(side, entry))
+        keys = [(INTENTIONS_FROM, name) for name in names if is_source]
+        if not (is_source and only_verdicts):
+            keys += ((INTENTIONS_TO, name) for name in destinations())
+        return self._result(sorted(rows, key=ixn.rank), (*keys, (METADATA.index, ixn.FORMAT_KEY)))
+
+    def to(self, destination: str) -> Ranked:
+        """Returns the intentions for all spellings of a name in lower case, without those for `*`."""
+        t, key = self._tables(), (destination, self.is_migrated)
+        if (ranked := t.ranked_intentions.get(key)) is None:
+            rows = () if self.is_migrated else t.intention_rows.get(destination, {}).values()
+            sources = intentions_of(entry) if (entry := self.entry(destination)) else []
+            ranked = Ranked(merged(rows, sources), is_migrated=self.is_migrated)
+            if rows or sources:
+                t.ranked_intentions[key] = ranked
+        return ranked
+
+    def _prepare(self, destinations: Iterable[str]) -> Steps[None]:
+        """Converts entries in steps, so that a consistent result can then be collected in one."""
+        for name in destinations:
+            self.to(name)
             yield
-        self._sources = converted
-        self._ranked = Ranked(merged(rows, sources) if sources else rows, is_migrated=is_migrated)
-        self._ranked_version = version
-        return result._replace(value=self._ranked)
+
+    def _destinations(self) -> Iterable[str]:
+        t = self._tables()
+        of_entries = (name for kind, name in t.config_entries if kind == SERVICE_INTENTIONS)
+        return dict.fromkeys((*t.intention_rows, *of_entries))
+
+    def _version(self) -> tuple[int, int]:
+        return self._watches.generation, self._tables().max_index(*_INDEXES)
+
+    def version(self) -> QueryResult[None]:
+        """Returns the index of all intentions, and a watch that fires only after a restore."""
+        return self._result(None, ())
 
     def stored(self) -> QueryResult[Stored]:
         """Returns both forms as they are stored."""
@@ -200,8 +246,8 @@ class IntentionQueries:
         """Returns one row by its ID. The case of letters does not matter."""
         return self._result(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
 
-    def _result(self, value: T) -> QueryResult[T]:
+    def _result(self, value: T, keys: tuple[Hashable, ...] = _INDEXES) -> QueryResult[T]:
         # Consul maintains only the index of all config entries, and its snapshots have only that one.
         names = (*_INDEXES, CONFIG_ENTRIES) if self.is_migrated else _INDEXES
         index = max(self._tables().max_index(*names), 1)
-        return QueryResult(index, value, Watch(self._watches, _INDEXES))
+        return QueryResult(index, value, Watch(self._watches, keys))

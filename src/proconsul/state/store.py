@@ -28,6 +28,7 @@ from proconsul.state.system_metadata import MetadataQueries
 from proconsul.state.tables import AUTOPILOT, GUARDED_COMMANDS, VIRTUAL_IPS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -80,6 +81,10 @@ class Store:
         """Changes with every commit: what was read under the same version is still true."""
         return self._watches.version
 
+    def changed_since(self, version: int, *topics: str) -> set[str] | None:
+        """Returns each name for which a later commit fired the watch (topic, name); None if unknown."""
+        return self._watches.changed_since(version, topics)
+
     def wake_by(self, run: Callable[[Steps[None]], object]) -> None:
         """Sets the function that runs the steps in which waiting callers are woken after a change."""
         self._watches.run = run
@@ -88,10 +93,13 @@ class Store:
         row = self._tables.autopilot.get(_ONLY)
         return QueryResult(row.modify_index if row else 1, row, Watch(self._watches, (AUTOPILOT,)))
 
-    def virtual_ips_version(self) -> QueryResult[None]:
-        """Returns the index and the watch of all virtual IPs. `state.virtual_ips.find` reads them."""
+    def virtual_ips_version(self, services: Collection[str] | None = None) -> QueryResult[None]:
+        """Returns the index of all virtual IPs, and a watch for those of `services` or for all."""
+        keys = tuple((VIRTUAL_IPS, go_lower(name)) for name in services or ())
         index = max(self._tables.max_index(VIRTUAL_IPS), self._watches.local_index(VIRTUAL_IPS), 1)
-        return QueryResult(index, None, Watch(self._watches, (VIRTUAL_IPS,)))
+        return QueryResult(
+            index, None, Watch(self._watches, (VIRTUAL_IPS,) if services is None else keys)
+        )
 
     def needed_capabilities(self) -> QueryResult[Capability]:
         """Returns the capabilities that the guards in this server's snapshot and log have named."""

@@ -70,6 +70,10 @@ class MetadataQueries:
         value = self.row(record.key(record_id)).value
         return self._result(record.decode(value) if value else None)
 
+    def watch(self, record: Record[T]) -> Watch:
+        """Returns a watch for a single record that has no ID and is not portable."""
+        return Watch(self._watches, ((METADATA.index, go_lower(record.key())),))
+
     def all(self, record: Record[T]) -> QueryResult[list[T]]:
         """Returns all records of a kind, ordered by ID."""
         rows, prefix = METADATA.rows(self._tables()), record.key()

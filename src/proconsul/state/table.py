@@ -32,6 +32,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.domain.system_metadata import SystemMetadataEntry
+from proconsul.state import intention_index
 from proconsul.state.keys import uuid_key
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -60,10 +61,12 @@ class Table(Struct, Generic[Row], frozen=True):
     noun: str
     """What errors call a row."""
     index: str
-    """Its name in the table of indexes, and the key that its readers watch."""
+    """Its name in the table of indexes, and the key that its readers watch. One row has (index, key)."""
     key: Callable[[Row], str]
     name: Callable[[Row], str] = lambda _: ""
     """Another key, which no other row may have; "" for a row without one."""
+    note: Callable[[Transaction, str, Row | None, Row | None], None] = lambda *_: None
+    """Maintains further indexes. It gets the key, the old row and the new one."""
 
     def rows(self, tables: Tables) -> dict[str, Row]:
         """All rows, by key."""
@@ -79,7 +82,7 @@ class Table(Struct, Generic[Row], frozen=True):
         existing = self.rows(tx.t).get(self.key(row))
         self.insert(tx, tx.stamp(row, existing), unknown)
         tx.bump(self.index)
-        tx.touch(self.index)
+        tx.touch(self.index, (self.index, self.key(row)))
 
     def insert(self, tx: Transaction, row: Row, unknown: Unknown | None = None) -> None:
         """Insert or replace a row that has its indexes. Raises `WireError` if it has no key."""
@@ -87,6 +90,7 @@ class Table(Struct, Generic[Row], frozen=True):
         if not key:
             raise WireError(f"record of type {int(self.record)} without an ID")
         self._clear(tx, key)
+        self.note(tx, key, self.rows(tx.t).get(key), row)
         tx.put(tx.group(tx.t.rows, self.record), key, row)
         if name:
             tx.put(tx.group(tx.t.names, self.record), name, key)
@@ -97,9 +101,10 @@ class Table(Struct, Generic[Row], frozen=True):
         """Delete a row, if it is there."""
         if key in self.rows(tx.t):
             self._clear(tx, key)
+            self.note(tx, key, self.rows(tx.t)[key], None)
             tx.ungroup(tx.t.rows, self.record, key)
             tx.bump(self.index)
-            tx.touch(self.index)
+            tx.touch(self.index, (self.index, key))
 
     def _clear(self, tx: Transaction, key: str) -> None:
         """Remove what is kept beside a row."""
@@ -160,6 +165,7 @@ INTENTIONS = Table(
     "connect-intentions",
     key=lambda intention: uuid_key(intention.id),
     name=lambda intention: "\0".join(intention.sides) if all(intention.sides) else "",
+    note=intention_index.note_row,
 )
 QUERIES = Table(
     MessageType.PREPARED_QUERY,

@@ -21,7 +21,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.gateways import GatewayService
-from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
+from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY, Intention, Ranked
 from proconsul.domain.mesh.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.domain.system_metadata import SystemMetadataEntry
@@ -45,6 +45,8 @@ AUTOPILOT = "autopilot-config"
 CONFIG_ENTRIES = "config-entries"
 INTENTION_ENTRIES = "service-intentions"
 """These entries have an index of their own, so that they and the discovery chains do not wake each other."""
+INTENTIONS_TO, INTENTIONS_FROM = "intentions-to", "intentions-from"
+"""With a name in lower case, these are keys of watches. The second reports only what a source may call."""
 GATEWAY_SERVICES = "gateway-services"
 VIRTUAL_IPS = "service-virtual-ips"
 GUARDED_COMMANDS = "guarded-commands"
@@ -135,6 +137,12 @@ class Tables:
         """By `entry_key`."""
         self.config_references: dict[str, dict[tuple[str, str], None]] = {}
         """By the name of a service: the config entries that lead to it."""
+        self.intention_rows: dict[str, dict[str, Intention]] = {}
+        """By the destination in lower case, and the row's key."""
+        self.intention_sources: dict[str, dict[tuple[str, str], None]] = {}
+        """By source: each destination with the key of its row, or "" for its entry. Names are lower case."""
+        self.ranked_intentions: dict[tuple[str, bool], Ranked] = {}
+        """By destination and `intentions_migrated`: both forms, kept from the first query until a change."""
         self.gateway_services: dict[GatewayKey, GatewayService] = {}
         self.gateway_names: dict[str, dict[GatewayKey, None]] = {}
         self.virtual_ips: dict[tuple[str, str], ServiceVirtualIP] = {}

@@ -148,4 +148,4 @@ def _changed(tx: Transaction, row: v.ServiceVirtualIP, index: int) -> None:
     tx.raise_to(VIRTUAL_IPS, index)
     if row.service.peer:
         tx.raise_to(f"{VIRTUAL_IPS}.imported", index)
-    tx.touch(VIRTUAL_IPS)
+    tx.touch(VIRTUAL_IPS, (VIRTUAL_IPS, go_lower(row.name)))

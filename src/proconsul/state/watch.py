@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
+from itertools import takewhile
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from proconsul.state.sorted_rows import SortedRows
@@ -63,9 +64,9 @@ class WatchRegistry:
         self._by_key: dict[Hashable, dict[_Registration, None]] = {}
         self._prefix_lengths: dict[int, int] = {}
         self._changed: dict[Hashable, int] = {}
-        """The version of the last change of each key that is not of the key-value store."""
+        """The version of the last change of each key that is not of the key-value store, oldest first."""
         self._kv_changed: dict[Any, int] = {}
-        """The same for the results of `kv_key`, in the order of versions."""
+        """The same for the results of `kv_key`."""
         self._known_since = 0
         """Changes up to this version are forgotten, so all older results count as outdated."""
         self._kv_known_since = 0
@@ -197,11 +198,13 @@ class WatchRegistry:
                 of_kv.pop(key, None)  # so that it becomes the last one
                 of_kv[key] = version
             else:
+                others.pop(key, None)
                 others[key] = version
         if len(of_kv) > _CHANGES_KEPT:
             self._kv_changed, self._kv_known_since = {}, version
         if len(others) > _CHANGES_KEPT:
-            self._changed, self._known_since = {}, version
+            newer = list(others.items())[-_CHANGES_KEPT // 2 :]
+            self._changed, self._known_since = dict(newer), max(newer[0][1], self._known_since)
 
     def has_changed(self, keys: tuple[Hashable, ...], since: int) -> bool:
         """Whether a commit after the version `since` may have touched one of `keys`."""
@@ -220,6 +223,13 @@ class WatchRegistry:
                 if name.startswith(prefixes):
                     return True
         return False
+
+    def changed_since(self, since: int, topics: tuple[str, ...]) -> set[str] | None:
+        """Returns the names in the keys (topic, name) that changed after a version; None if forgotten."""
+        if not self._known_since <= since <= self.version:
+            return None
+        later = takewhile(lambda change: change[1] > since, reversed(self._changed.items()))
+        return {key[1] for key, _ in later if isinstance(key, tuple) and key[0] in topics}
 
     def fire_all(self) -> None:
         """Call everyone, for when the whole state was replaced."""
@@ -304,11 +314,12 @@ class Watch:
             self._index_now = lambda: index_now() if condition() else 0
         return self
 
-    def merged(self, other: Watch) -> Watch:
-        """A watch that fires when either would."""
-        both = Watch(self._registry, (*self._keys, *other._keys))
-        both._version = min(self._version, other._version)
-        both.generation = min(self.generation, other.generation)
+    def merged(self, *others: Watch) -> Watch:
+        """A watch that fires when any of these would."""
+        watches = (self, *others)
+        both = Watch(self._registry, tuple(key for watch in watches for key in watch._keys))  # noqa: SLF001 - own class
+        both._version = min(watch._version for watch in watches)  # noqa: SLF001 - the same
+        both.generation = min(watch.generation for watch in watches)
         return both
 
 

@@ -81,7 +81,8 @@ def allowed_destinations(
 ) -> list[str]:
     """Returns the names that a source may call with some requests: of its intentions, and of `services`.
 
-    The intentions must match the source, and be in the order of precedence.
+    The intentions must match the source, and be in the order of precedence. `services` is read only if
+    the source may call services that no intention names.
     """
     verdicts: dict[str, bool] = {}
     for intention in intentions:
@@ -90,7 +91,7 @@ def allowed_destinations(
             may_call = bool(grant_of(intention, default_allows=default_allows))
             verdicts.setdefault(intention.destination_name, may_call)
     others, names = verdicts.pop(kinds.WILDCARD, default_allows), dict[str, str]()
-    for name in (*verdicts, *services):
+    for name in (*verdicts, *services) if others else verdicts:
         if verdicts.get(name, others):
             names.setdefault(go_lower(name), name)
     return sorted(names.values())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -9,7 +11,7 @@ from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.errors import ConnectDisabledError
-from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.resolve import Find
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import (
     ChainEntries,
@@ -48,26 +50,23 @@ class DiscoveryChain:
 
         def query(_acl: AclFilter) -> QueryResult[DiscoveryChainResponse]:
             require_for_entries(store, request.name, call.authorizer.service_read)
-            found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
-            ranking = store.metadata.get(RANKING)
-            watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
-            index = max(found.index, ranking.index, store.connect.trust_domain_index)
+            index, response, watch = store.config_entries.read(partial(self._compiled, request))
+            watch = watch.merged(store.connect.config().watch, store.metadata.watch(RANKING))
+            index = max(index, store.metadata.last_write(), store.connect.trust_domain_index)
             if self._partition(request):
-                addresses = store.virtual_ips_version()
+                addresses = store.virtual_ips_version([request.name])
                 index, watch = max(index, addresses.index), watch.merged(addresses.watch)
-            entries = ChainEntries.of(store.config_entries.find)
-            if request.without_nearest:
-                entries = replace(entries, failover=lambda _service: None)
-            return QueryResult(index, self._compiled(request, entries), watch)
+            return QueryResult(index, response, watch)
 
         return await self._scanner.scan("Get", request, call, query, until_changed=True)
 
     def _partition(self, request: DiscoveryChainRequest) -> str:
         return "default" if request.any_form or request.evaluate_in_partition is not UNSET else ""
 
-    def _compiled(
-        self, request: DiscoveryChainRequest, entries: ChainEntries
-    ) -> DiscoveryChainResponse:
+    def _compiled(self, request: DiscoveryChainRequest, find: Find) -> DiscoveryChainResponse:
+        entries = ChainEntries.of(find)
+        if request.without_nearest:
+            entries = replace(entries, failover=lambda _service: None)
         config = self._context.store.connect.config().value
         if config is None:
             raise RequestError("no cluster ca config setup")

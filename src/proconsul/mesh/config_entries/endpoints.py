@@ -24,7 +24,7 @@ from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, to_delete
-from proconsul.domain.mesh.config_entries.resolve import resolve
+from proconsul.domain.mesh.config_entries.resolve import Find, resolve
 from proconsul.domain.mesh.intentions.entries import for_consul
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.admission import (
@@ -201,7 +201,11 @@ class ConfigEntries:
             require(entry is None or entry.can_read(call.authorizer))
             return ce.ConfigEntryResponse(entry=entry)
 
-        query = partial(self._context.store.config_entries.get, request.kind, request.name)
+        query = partial(
+            self._context.store.config_entries.read,
+            lambda find: find(request.kind, request.name),
+            request.kind,
+        )
         return await read(self._context, request, query, build, until_changed=True)
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
@@ -264,14 +268,13 @@ class ConfigEntries:
         """Returns the settings for a service's proxy and its upstreams."""
         call.authorizer.require("service:read", request.name)
 
-        def build(service: c.ServiceConfigEntry | None) -> ce.ServiceConfigResponse:
+        def compute(find: Find) -> ce.ServiceConfigResponse:
+            service = find(c.SERVICE_DEFAULTS, request.name)
             require(service is None or service.can_read(call.authorizer))
-            return resolve(request, self._context.store.config_entries.find)
+            return resolve(request, find)
 
-        query = partial(
-            self._context.store.config_entries.of_type, c.ServiceConfigEntry, request.name
-        )
-        return await read(self._context, request, query, build, until_changed=True)
+        query = partial(self._context.store.config_entries.read, compute)
+        return await read(self._context, request, query, lambda found: found, until_changed=True)
 
 
 def config_entries(context: ServerContext) -> Subsystem:

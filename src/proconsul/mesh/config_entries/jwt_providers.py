@@ -13,9 +13,11 @@ from proconsul.domain.mesh.config_entries.kinds import (
     JWTProviderConfigEntry,
     ServiceIntentionsConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.resolve import Find
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
@@ -23,7 +25,7 @@ from proconsul.util.steps import Steps
 
 def providers_for(
     store: Store, intentions: Iterable[Intention], authorizer: Authorizer
-) -> Steps[list[JWTProviderConfigEntry]]:
+) -> Steps[QueryResult[list[JWTProviderConfigEntry]]]:
     """Returns the providers that intentions name. Those that the caller may not read have only a name.
 
     A change of a provider raises the index of intentions, as every kind does that Consul 1.8 lacks.
@@ -33,17 +35,19 @@ def providers_for(
         if intention.jwt or intention.permissions:
             names |= provider_names(intention.jwt, intention.permissions or ())
             yield
-    return [
-        entry if entry.can_read(authorizer) else JWTProviderConfigEntry(name=name)
-        for name in sorted(names)
-        if (entry := _find(store, name))
-    ]
+    return store.config_entries.read(
+        lambda find: [
+            entry if entry.can_read(authorizer) else JWTProviderConfigEntry(name=name)
+            for name in sorted(names)
+            if (entry := _find(find, name))
+        ]
+    )
 
 
 def require_providers(store: Store, entry: ServiceIntentionsConfigEntry) -> None:
     """Raises `RequestError` if the entry names a provider that does not exist."""
     for name in sorted(entry.jwt_providers()):
-        if _find(store, name) is None:
+        if _find(store.config_entries.find, name) is None:
             raise RequestError(
                 f"Referenced JWT Provider does not exist. Provider Name: {name}. "
                 "Write its jwt-provider entry first"
@@ -60,6 +64,6 @@ def require_unused(store: Store, provider: str) -> None:
             )
 
 
-def _find(store: Store, name: str) -> JWTProviderConfigEntry | None:
-    entry = store.config_entries.of_type(JWTProviderConfigEntry, name).value
+def _find(find: Find, name: str) -> JWTProviderConfigEntry | None:
+    entry: JWTProviderConfigEntry | None = find(JWTProviderConfigEntry.KIND, name)
     return entry if entry and entry.name == name else None

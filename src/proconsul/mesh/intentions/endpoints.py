@@ -269,34 +269,35 @@ class Intentions:
             call.authorizer.require("intention:read", entry.name)
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentionMatches]]:
-            index, found, watch = yield from self._context.store.intentions.all()
-            matches, count = list[list[ixn.Intention] | None](), 0
+            store = self._context.store
+            index, _, watch = store.intentions.version()
+            matches, watches, count = list[list[ixn.Intention] | None](), [], 0
             for entry in entries:
                 if count > MATCHES_MAX:
                     raise RequestError(
                         f"the names match more than {MATCHES_MAX} intentions: ask for fewer at once"
                     )
-                matching = found.matching(match.type, entry)
+                _, matching, of_name = yield from store.intentions.matching(match.type, entry)
+                watches.append(of_name)
                 if request.exact is None:
                     matching = list(map(_for_consul, matching))
                     if match.type == ixn.MATCH_DESTINATION:
                         # The proxy may have got the roots of a peer from a server of Consul.
-                        matching += self._context.store.intentions.peer_denials(entry.name)
+                        matching += store.intentions.peer_denials(entry.name)
                 matches.append(matching or None)
                 count += len(matches[-1] or ())
                 yield
             rows = (row for rows in matches for row in rows or ())
-            providers = yield from providers_for(self._context.store, rows, call.authorizer)
+            _, providers, of_providers = yield from providers_for(store, rows, call.authorizer)
             response = ixn.IndexedIntentionMatches(
                 matches=matches, jwt_providers=providers or UNSET
             )
-            metadata = self._context.store.metadata
-            stored = metadata.get(ROLES)
-            if (roles := stored.value) and roles.removals:
-                index = max(index, metadata.row(ROLES.key()).modify_index)
+            if (roles := store.metadata.get(ROLES).value) and roles.removals:
+                index = max(index, store.metadata.row(ROLES.key()).modify_index)
                 removed = tuple(sorted(roles.removed - {self._context.datacenter}))
                 response = replace(response, removed_datacenters=removed)
-            return acl.result(index, response, watch.merged(stored.watch))
+            watch = watch.merged(*watches, of_providers, store.metadata.watch(ROLES))
+            return acl.result(index, response, watch)
 
         return await self._scanner.scan("Match", request, call, query, until_changed=True)
 
@@ -312,8 +313,8 @@ class Intentions:
         to = query.destination_name
         call.authorizer.require("service:read", to)
         entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
-        found = (await run_steps(self._context.store.intentions.all())).value
-        for intention in found.matching(ixn.MATCH_DESTINATION, entry):
+        matching = self._context.store.intentions.matching(ixn.MATCH_DESTINATION, entry)
+        for intention in (await run_steps(matching)).value:
             decision = ixn.decides(
                 intention, query.source_namespace or "default", query.source_name
             )

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable
+from functools import partial
+from itertools import chain, product
 from operator import attrgetter
 
 from msgspec import Struct
@@ -28,7 +30,6 @@ from proconsul.domain.kv.txn import TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.system_metadata import Record
 from proconsul.mesh.config_entries.admission import OF_SERVICES
 from proconsul.mesh.envoy.names import is_valid_sni
@@ -37,13 +38,17 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.freed_addresses import PLACEHOLDER
 from proconsul.server.reads import RequestError
-from proconsul.state.gateways import destinations
-from proconsul.state.tables import Tables
+from proconsul.state.gateways import destination_of
+from proconsul.state.store import Store
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS, Tables
 from proconsul.state.virtual_ips import find
+from proconsul.util.steps import map_rows
 
 BATCH_S = 0.25
 """The routine looks at the state at most this often."""
 _SERVICES_PER_COMMAND = 32
+_TOPICS = ("connect", "gateways-of", CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS)
+"""The changes after which a name may lack an address."""
 _FLAGS = (v.ENABLED, v.ENABLED_FOR_GATEWAYS)
 
 
@@ -71,24 +76,31 @@ async def enable(context: ServerContext) -> None:
 
 
 async def run(context: ServerContext) -> None:
-    """The leader's routine. It runs until it is cancelled."""
-    store = context.store
+    """The leader's routine. It runs until it is cancelled, and looks only at the names that have changed."""
+    store, version, is_reserving = context.store, -1, False
     while True:
         entries = store.config_entries.get(c.MESH, c.MESH)
         watches = [store.catalog.version().watch, store.virtual_ips_version().watch, entries.watch]
+        watches.append(store.intentions.get("").watch)
+        names, version = store.changed_since(version, *_TOPICS), store.version
+        if names is None:
+            names, is_reserving = _all_names(store.tables), False
         former = store.metadata.get(_FORMER_TABLE).value
-        is_used = bool(former) or _uses_transparent_mode(store.tables)
+        is_used = is_reserving or bool(former) or _uses_transparent_mode(store.tables, names)
         servers = context.raft_servers()
         if servers.need_current_rules() or (is_used and servers.has(Capability.VIRTUAL_IPS)):
             await enable(context)
         if is_used and store.tables.rules.allocates_virtual_ips:
-            _, intentions, watch = await run_steps(store.intentions.all())
-            watches.append(watch)
-            await reserve(context, mesh_services(store.tables, intentions))
+            names, is_reserving = names if is_reserving else _all_names(store.tables), True
+            missing = [name for name in names if find(store.tables, name) is None]
+            spelled = await run_steps(map_rows(missing, partial(spellings_in_mesh, store)))
+            await reserve(context, chain.from_iterable(spelled))
             if former:
                 for row in filter(attrgetter("manual"), former.values()):
                     await assign_manual(context, row.service, row.manual)
                 await context.update_record(_FORMER_TABLE, lambda _: None)
+        elif is_used:
+            version, is_reserving = -1, False
         # No watch reports that an old server has left Raft.
         await next_change(watches, None if servers.has(Capability.VIRTUAL_IPS) else 5.0)
         await asyncio.sleep(BATCH_S)
@@ -124,24 +136,35 @@ async def assign_manual(
     return response
 
 
-def _uses_transparent_mode(t: Tables) -> bool:
-    proxies = (t.services[node][key].proxy for node, key in t.service_kinds.get(CONNECT_PROXY, ()))
-    return any(proxy.mode == TRANSPARENT for proxy in proxies) or any(
+def _all_names(t: Tables) -> set[str]:
+    of_entries = (name for _, name in t.config_entries)
+    return {*t.connect_names, *t.gateway_names, *t.intention_rows, *of_entries}
+
+
+def _uses_transparent_mode(t: Tables, names: Collection[str]) -> bool:
+    keys = (key for name in names for key in t.connect_names.get(name, ()))
+    instances = (t.services[node][key] for node, key in keys)
+    kinds = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS)
+    return any(
+        row.kind == CONNECT_PROXY and row.proxy.mode == TRANSPARENT for row in instances
+    ) or any(
         isinstance(entry, c.ProxyConfigEntry | c.ServiceConfigEntry) and entry.mode == TRANSPARENT
-        for entry in t.config_entries.values()
+        for entry in map(t.config_entries.get, product(kinds, names))
     )
 
 
-def mesh_services(t: Tables, intentions: ixn.Ranked) -> set[str]:
-    """Returns the names that get an address. Entries and intentions also name services that run elsewhere."""
+def spellings_in_mesh(store: Store, key: str) -> set[str]:
+    """Returns the spellings of a name in lower case that get an address.
 
-    def names() -> Iterator[str]:
-        for instances in t.connect_names.values():
-            node, key = min(instances)
-            yield mesh_name(t.services[node][key])
-        links = t.gateway_services.values()
-        yield from (link.service.name for link in links if link.gateway_kind == TERMINATING_GATEWAY)
-        yield from (entry.name for entry in t.config_entries.values() if entry.KIND in OF_SERVICES)
-        yield from (intention.destination_name for intention in intentions.all)
-
-    return set(filter(is_valid_sni, set(names()) - destinations(t).keys()))
+    Entries and intentions also name services that run elsewhere.
+    """
+    t = store.tables
+    names = {intention.destination_name for intention in store.intentions.to(key).all}
+    if instances := t.connect_names.get(key):
+        node, service_id = min(instances)
+        names.add(mesh_name(t.services[node][service_id]))
+    links = (t.gateway_services[at] for at in t.gateway_names.get(key, ()))
+    names.update(link.service.name for link in links if link.gateway_kind == TERMINATING_GATEWAY)
+    entries = (t.config_entries.get((kind, key)) for kind in OF_SERVICES)
+    names.update(entry.name for entry in entries if entry)
+    return {name for name in names if is_valid_sni(name) and not destination_of(t, name)}

@@ -8,12 +8,11 @@ from ipaddress import IPv4Address
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.resolve import central_upstreams, resolve
+from proconsul.domain.mesh.config_entries.resolve import Find, central_upstreams, resolve
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.requests import IntentionMatchEntry, ServiceConfigRequest
 from proconsul.domain.mesh.rules import allowed_destinations
@@ -23,11 +22,10 @@ from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.virtual_ips import allocation
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, refuse, with_meta
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.gateways import destinations
+from proconsul.state.gateways import destination_of, destinations
 from proconsul.state.tables import Tables
 from proconsul.state.virtual_ips import find
 from proconsul.state.virtual_ips import find as addresses_of
@@ -47,10 +45,6 @@ class VirtualIPs:
     def __init__(self, context: ServerContext) -> None:
         self._context, self._store, self._scanner = context, context.store, Scanner(context)
 
-    def _mesh(self) -> QueryResult[c.MeshConfigEntry | None]:
-        """The index and the watch are those of all config entries except intentions."""
-        return self._store.config_entries.of_type(c.MeshConfigEntry, c.MESH)
-
     async def lookup(self, request: ServiceSpecificRequest, call: Call) -> str:
         """Returns the virtual IP of a service, or "" if it has none or is hidden from the token."""
         name, t = request.service_name, self._store.tables
@@ -69,20 +63,15 @@ class VirtualIPs:
         authorizer.require("intention:read", source)
 
         def query(_acl: AclFilter) -> Steps[QueryResult[v.IndexedImplicitUpstreams]]:
-            index, intentions, watch = yield from store.intentions.all()
+            index, names, watch = yield from self._allowed(source)
             require_for_entries(store, source, authorizer.service_read)
-            entries, records = self._mesh(), store.virtual_ips_version()
-            mesh = entries.value or c.MeshConfigEntry()
-            defaults = resolve(ServiceConfigRequest(name=source), store.config_entries.find)
-            response = v.IndexedImplicitUpstreams(
-                upstreams=tuple(self._allowed(request, intentions, authorizer)),
-                mesh_destinations_only=mesh.transparent_proxy.mesh_destinations_only,
-                mutual_tls_mode=defaults.mutual_tls_mode or "",
-            )
-            watch = watch.merged(entries.watch).merged(records.watch)
-            return QueryResult(max(index, entries.index, records.index), response, watch)
+            names = list(filter(authorizer.service_read, names))
+            found = store.config_entries.read(partial(self._describe, request, names))
+            addresses = store.virtual_ips_version(names)
+            watch = watch.merged(found.watch, addresses.watch)
+            return QueryResult(max(index, found.index, addresses.index), found.value, watch)
 
-        return await self._scanner.scan("Of", request, call, query)
+        return await self._scanner.scan("Of", request, call, query, until_changed=True)
 
     async def upstream_names(
         self, request: ServiceSpecificRequest, call: Call, *, external: bool = False
@@ -99,24 +88,41 @@ class VirtualIPs:
         services = [ServiceName(name) for name in names if name != request.service_name]
         return with_meta(self._context, IndexedServiceList(services=services), found.index)
 
-    def _allowed(
-        self, request: v.ImplicitUpstreamsRequest, intentions: ixn.Ranked, authorizer: Authorizer
-    ) -> Iterator[v.ImplicitUpstream]:
-        source, find = request.service_name, self._store.config_entries.find
-        t = self._store.tables
-        external = destinations(t)
-        names = (_spelling(t, row) for row in t.virtual_ips.values() if not row.service.peer)
-        allowed = allowed_destinations(
-            intentions.matching(ixn.MATCH_SOURCE, IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)),
-            sorted({*external, *filter(is_valid_sni, names)}),
-            default_allows=self._context.config.acl.allows_calls_by_default,
+    def _allowed(self, source: str) -> Steps[QueryResult[list[str]]]:
+        """Returns the names that a source may call. Only a wildcard makes them depend on all services."""
+        store, entry = self._store, IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)
+        index, intentions, watch = yield from store.intentions.matching(
+            ixn.MATCH_SOURCE, entry, only_verdicts=True
         )
-        readable = filter(authorizer.service_read, allowed)
-        for settings in central_upstreams(source, request.gateway_mode, readable, find):
-            if destination := external.get(settings.destination_name):
-                yield v.ImplicitUpstream(settings, destination=destination)
+
+        def all_services() -> Iterator[str]:
+            nonlocal watch
+            t, entries = store.tables, store.config_entries.get(c.MESH, c.MESH)
+            watch = watch.merged(entries.watch, store.virtual_ips_version().watch)
+            names = (_spelling(t, row) for row in t.virtual_ips.values() if not row.service.peer)
+            yield from sorted({*destinations(t), *filter(is_valid_sni, names)})
+
+        default_allows = self._context.config.acl.allows_calls_by_default
+        allowed = allowed_destinations(intentions, all_services(), default_allows=default_allows)
+        return QueryResult(index, allowed, watch)
+
+    def _describe(
+        self, request: v.ImplicitUpstreamsRequest, names: list[str], find: Find
+    ) -> v.IndexedImplicitUpstreams:
+        t, source, upstreams = self._store.tables, request.service_name, []
+        for settings in central_upstreams(source, request.gateway_mode, names, find):
+            if destination := destination_of(t, settings.destination_name):
+                upstreams.append(v.ImplicitUpstream(settings, destination=destination))
             elif row := addresses_of(t, settings.destination_name):
-                yield v.ImplicitUpstream(settings, (row.address, *(row.manual_ips or ())))
+                upstreams.append(
+                    v.ImplicitUpstream(settings, (row.address, *(row.manual_ips or ())))
+                )
+        mesh = find(c.MESH, c.MESH) or c.MeshConfigEntry()
+        return v.IndexedImplicitUpstreams(
+            upstreams=tuple(upstreams),
+            mesh_destinations_only=mesh.transparent_proxy.mesh_destinations_only,
+            mutual_tls_mode=resolve(ServiceConfigRequest(name=source), find).mutual_tls_mode or "",
+        )
 
     async def assign(self, request: v.ManualVIPsRequest, call: Call) -> v.ManualVIPsResponse:
         """Replaces the manual addresses of a service. Other services that have one of them lose it."""
@@ -124,14 +130,13 @@ class VirtualIPs:
         context, name, wanted = self._context, request.service, set(request.manual_vips or ())
         _check_manual(wanted)
         if addresses_of(self._store.tables, name) is None:
-            intentions = (await run_steps(self._store.intentions.all())).value
-            is_found = name in allocation.mesh_services(self._store.tables, intentions)
+            is_found = name in allocation.spellings_in_mesh(self._store, go_lower(name))
             if not is_found or not wanted:
                 return v.ManualVIPsResponse(is_found)
             await allocation.enable(context)
             await allocation.reserve(context, [name])
         if (row := find(self._store.tables, name)) and set(row.manual_ips or ()) == wanted:
-            return v.ManualVIPsResponse(found=True)  # a write would wake every transparent proxy
+            return v.ManualVIPsResponse(found=True)
         return await allocation.assign_manual(context, name, sorted(wanted))
 
 

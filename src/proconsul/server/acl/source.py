@@ -84,8 +84,18 @@ class StoreSource:
         has_only_anonymous = TOKENS.rows(self._store.tables).keys() == {ANONYMOUS_SECRET}
         return self._is_primary and has_only_anonymous and self._store.acl.can_bootstrap()[0]
 
-    def on_change(self, callback: Callable[[], None]) -> None:
-        self._store.acl.changes().add(callback)
+    def on_change(self, callback: Callable[[set[str] | None], None]) -> None:
+        store, version, before = self._store, self._store.version, self._affecting_all()
+
+        def report() -> None:
+            only_tokens = store.changed_since(version, POLICIES.index, ROLES.index) == set()
+            is_narrow = only_tokens and self._affecting_all() == before
+            callback(store.changed_since(version, TOKENS.index) if is_narrow else None)
+
+        store.acl.changes().add(report)
+
+    def _affecting_all(self) -> tuple[bool, str]:
+        return self._store.acl.was_written(TOKENS), self._store.metadata.row(SERVER_TOKEN).value
 
     def _is_filled(self, table: Table[Any]) -> bool:
         """Whether a row that is missing here does not exist at all."""

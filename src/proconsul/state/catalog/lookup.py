@@ -11,7 +11,6 @@ from proconsul.state.gateways import effective_links
 from proconsul.state.tables import (
     CHECKS,
     EXTINCTION,
-    GATEWAY_SERVICES,
     NODES,
     SERVICES,
     InstanceKey,
@@ -87,7 +86,7 @@ class ServiceLookup:
                 t.gateway_services[at].modify_index for at in t.gateway_names.get(lower, ())
             )
         index = max(*indexes, self._watches.local_index(*keys), 1)
-        return index, Watch(self._watches, (*keys, GATEWAY_SERVICES) if connect else tuple(keys))
+        return index, Watch(self._watches, tuple(keys))
 
     def _index_of(self, t: Tables, service: str, *, checks: bool) -> int:
         if service not in t.service_names:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from functools import reduce
 from itertools import chain
 
 from proconsul.domain.catalog.types import (
@@ -87,7 +86,7 @@ class CatalogQueries:
         if len(of_services) > _MERGED_WATCHES_MAX:
             # `first` is the oldest watch, so the result covers all changes since the query began.
             of_services = [Watch(self._watches, (NODES, SERVICES, CHECKS))]
-        return reduce(Watch.merged, of_services, first)
+        return first.merged(*of_services)
 
     # --- nodes
 

@@ -295,13 +295,13 @@ def can_write(intention: Intention, authorizer: Authorizer) -> bool:
 
 
 class Ranked:
-    """All intentions, sorted by precedence, with an index by the names on both sides."""
+    """Intentions, sorted by precedence, with an index by the names on both sides."""
 
     __slots__ = ("_places", "all", "by_id")
 
     def __init__(self, intentions: Iterable[Intention] = (), *, is_migrated: bool = False) -> None:
         """Once migrated, all spellings of a destination share one entry, whose denials apply to them all."""
-        self.all = sorted(intentions, key=_rank)
+        self.all = sorted(intentions, key=rank)
         """In the order of Consul's `IntentionPrecedenceSorter`."""
         self.by_id = {intention.id: intention for intention in self.all}
         self._places: dict[tuple[str, str, str], list[int]] = {}
@@ -333,7 +333,8 @@ class Ranked:
         return [self.all[place] for place in sorted(places)]
 
 
-def _rank(intention: Intention) -> tuple[int, str, str, str, str]:
+def rank(intention: Intention) -> tuple[int, str, str, str, str]:
+    """Returns the key by which intentions are sorted. The lowest one decides."""
     return (
         -intention.precedence,
         intention.source_namespace,

@@ -1,0 +1,68 @@
+"""Indexes both forms of intentions by their services, and wakes only the readers of those (ADR 44).
+
+Each change of a row or of an entry must be noted here. The index is derived, so no command depends on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from operator import attrgetter
+
+from proconsul.domain.mesh.config_entries.kinds import (
+    ConfigEntry,
+    ServiceIntentionsConfigEntry,
+    SourceIntention,
+)
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.state.tables import INTENTIONS_FROM, INTENTIONS_TO
+from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
+
+_IN_ENTRY = ""
+_for_all_sources = attrgetter("name", "namespace", "partition", "jwt")
+"""Returns the fields of an entry that affect what its sources may call."""
+
+
+def note_row(tx: Transaction, key: str, old: Intention | None, new: Intention | None) -> None:
+    """Notes that the row with this key is inserted, replaced or deleted."""
+    t = tx.t
+    if old is not None:
+        source, to = go_lower(old.source_name), go_lower(old.destination_name)
+        tx.ungroup(t.intention_rows, to, key)
+        tx.ungroup(t.intention_sources, source, (to, key))
+        _changed(tx, to, (INTENTIONS_FROM, source))
+    if new is not None:
+        source, to = go_lower(new.source_name), go_lower(new.destination_name)
+        tx.put(tx.group(t.intention_rows, to), key, new)
+        tx.put(tx.group(t.intention_sources, source), (to, key), None)
+        _changed(tx, to, (INTENTIONS_FROM, source))
+
+
+def note_entry(
+    tx: Transaction, name: str, old: ConfigEntry | None, new: ConfigEntry | None
+) -> None:
+    """Notes that a `service-intentions` entry is inserted, replaced or deleted."""
+    to, before, after = go_lower(name), _sources(old), _sources(new)
+    is_alike = old and new and _for_all_sources(old) == _for_all_sources(new)
+    for source in before | after:
+        if source not in after:
+            tx.ungroup(tx.t.intention_sources, source, (to, _IN_ENTRY))
+        elif source not in before:
+            tx.put(tx.group(tx.t.intention_sources, source), (to, _IN_ENTRY), None)
+        if not is_alike or before.get(source) != after.get(source):
+            tx.touch((INTENTIONS_FROM, source))
+    _changed(tx, to)
+
+
+def _sources(entry: ConfigEntry | None) -> dict[str, list[SourceIntention]]:
+    by_name: dict[str, list[SourceIntention]] = {}
+    if isinstance(entry, ServiceIntentionsConfigEntry):
+        for source in entry.sources or ():
+            by_name.setdefault(go_lower(source.name), []).append(source)
+    return by_name
+
+
+def _changed(tx: Transaction, destination: str, *keys: Hashable) -> None:
+    for is_migrated in (False, True):
+        tx.t.ranked_intentions.pop((destination, is_migrated), None)
+    tx.touch((INTENTIONS_TO, destination), *keys)
