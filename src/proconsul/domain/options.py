@@ -128,6 +128,8 @@ class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):
     source: QuerySource = QuerySource()
     mesh_since: Uint64 | None = None
     """Asks only for instances in the mesh whose service has changed after this index. Consul ignores it."""
+    mesh_cursor: str | UnsetType = UNSET
+    """The `cursor` of the last response, or "". A server that can use it ignores `mesh_since`."""
     peer_name: str | UnsetType = UNSET
 
 

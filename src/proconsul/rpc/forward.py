@@ -266,6 +266,18 @@ class Forwarder:
         prepared = self._prepare(endpoint, request)
         return self._route(endpoint, prepared, body if prepared is request else b"", None)
 
+    async def read_as(
+        self, authorizer: Authorizer, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
+        """Reads this server's state with given permissions. Raises `NoLeaderError` instead of forwarding."""
+        endpoint = self._table[method]
+        if self.gate is not None:
+            self.gate(method, None)
+        if not (method.is_read and self.can_serve(method, request)):
+            raise errors.NoLeaderError
+        request = self._prepare(endpoint, request)
+        return cast("ResponseT", await self._handle(endpoint, request, Call(authorizer, None)))
+
     def try_call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """Returns the response to a read if this server can give it synchronously; None if it has to wait.
 

@@ -592,6 +592,10 @@ class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
 
     versions: dict[str, tuple[int, int]] | None = None
     """With `mesh_since`: the index and the number of instances of each service, changed or not."""
+    cursor: str | UnsetType = UNSET
+    """With `mesh_cursor`: names the state of this response. Only the same process can continue from it."""
+    replaced: list[str] | UnsetType = UNSET
+    """If set, `nodes` has only the services with these names in lower case. All others are unchanged."""
     gateways: list[Any] | UnsetType | None = UNSET
     """The `GatewayService` rows, for the user interface of today's Consul."""
 

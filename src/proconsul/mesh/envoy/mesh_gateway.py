@@ -9,7 +9,9 @@ equal configurations are equal values.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import groupby
+from operator import attrgetter
 
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
@@ -69,6 +71,8 @@ class LocalService(Struct, frozen=True):
     connect_timeout_s: float = 0.0
     """The timeout of the service's resolver. If it is 0, the gateway's timeout applies."""
     balancer: LoadBalancer | None = None
+    shard: int = 0
+    """Consecutive services of one shard are compared and built together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +119,9 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         if route.cluster not in routes and is_valid_sni(route.cluster):
             routes[route.cluster] = route
             assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical, snapshot.limits)
-    _add_services(assembly, snapshot)
+    settings = replace(snapshot, binds=(), datacenters=(), servers=(), services=(), banner=None)
+    for shard, services in groupby(snapshot.services, attrgetter("shard")):
+        assembly.share_group(f"the shard {shard}", shard, _add_services, list(services), settings)
     local_names = service_sni("*", snapshot.datacenter, snapshot.trust_domain)
     name = server_sni(snapshot.datacenter, snapshot.domain, BANNER_NODE)
     is_free = name not in routes and is_valid_sni(name)
@@ -126,12 +132,12 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
     return assembly.finish()
 
 
-def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> None:
+def _add_services(
+    assembly: Assembly, services: list[LocalService], snapshot: MeshGatewaySnapshot
+) -> None:
     datacenter, trust_domain = snapshot.datacenter, snapshot.trust_domain
-    subsets = {
-        f"{service.subset}.{service.name}" for service in snapshot.services if service.subset
-    }
-    for service in snapshot.services:
+    subsets = {f"{service.subset}.{service.name}" for service in services if service.subset}
+    for service in services:
         if not service.subset and service.name in subsets:
             assembly.leave_out(service.name, SHADOWED)
             continue

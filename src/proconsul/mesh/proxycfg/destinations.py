@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 
 from msgspec.structs import replace
 
@@ -61,6 +61,19 @@ def destination_filter(
     return _Destinations(gateway, agent, agent.protected, inputs).permitted
 
 
+def guarded_ports(
+    gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> frozenset[int] | None:
+    """Returns the ports for `is_plain`, or None if the gateway's filter keeps all endpoints."""
+    return _Destinations(gateway, agent, agent.protected, inputs).ports if agent.protected else None
+
+
+def is_plain(guarded: frozenset[int], endpoint: ClusterEndpoint) -> bool:
+    """Returns True if the filter keeps an endpoint without a lookup or a probe."""
+    host = endpoint.host
+    return endpoint.port not in guarded and len(host) <= HOST_CHARS_MAX and is_routable(host)
+
+
 def keep_all(_service: str, endpoints: Endpoints) -> Endpoints:
     """The filter of sidecars, and of clusters in which everybody may change the gateways anyway."""
     return endpoints
@@ -82,7 +95,8 @@ class _Destinations:
         self._listeners = [(ip, port) for host, port in listeners if (ip := parse_ip(host))]
         admin = machine.admin_ports
         self._admin_ports = (inputs.get(_candidates, admin) if admin else None) or frozenset()
-        self._ports = self._admin_ports | {port for _, port in listeners}
+        self.ports = self._admin_ports | {port for _, port in listeners}
+        self._is_plain = partial(is_plain, self.ports)
 
     def permitted(self, service: str, endpoints: Endpoints) -> Endpoints:
         if all(map(self._is_plain, endpoints)):
@@ -90,12 +104,6 @@ class _Destinations:
         # Slow names of services must not delay the names by which datacenters reach each other.
         resolved = self._resolve(endpoints, "gateway" if service == GATEWAYS else "instance")
         return tuple(row for row in resolved if self._permits(service, row))
-
-    def _is_plain(self, endpoint: ClusterEndpoint) -> bool:
-        host = endpoint.host
-        return (
-            endpoint.port not in self._ports and len(host) <= HOST_CHARS_MAX and is_routable(host)
-        )
 
     def _resolve(
         self, endpoints: Iterable[ClusterEndpoint], purpose: str

@@ -7,7 +7,7 @@ agent, and would take less for a removal. After that, a query delays only the `S
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar, TypeVarTuple
@@ -44,6 +44,7 @@ class ProxyInputs:
         self._sections: dict[str, Any] = {}
         self._served: dict[str, Any] | None = None
         """The sections of the last run that had a result; None before the first."""
+        self._derived: dict[Hashable, tuple[Any, Any]] = {}
         self.problems: list[str] = []
         """What the last run has left out, and why."""
         self.is_token_unknown = False
@@ -77,12 +78,25 @@ class ProxyInputs:
     ) -> T | None:
         """Returns the newest result, or None if there is none. The arguments must be hashable."""
         key = QueryKey(fetch, arguments, self._token)
+        if (common := self._queries.common) and common.covers(key):
+            key = QueryKey(fetch, arguments, None)
         self._used.add(key)
         if (query := self._listening.get(key)) is None:
             query = self._listening[key] = self._queries.listen(key, self.changed)
         self._is_complete &= query.is_settled
         self.is_token_unknown |= query.is_token_unknown
         value: T | None = query.value
+        return value
+
+    def derive(
+        self, slot: int, function: Callable[[*Arguments], Steps[T]], *arguments: *Arguments
+    ) -> Steps[T]:
+        """Returns the result of a pure function. It runs only if the slot last had other arguments."""
+        before = self._derived.get((function, slot))
+        value: T = (
+            before[1] if before and before[0] == arguments else (yield from function(*arguments))
+        )
+        self._derived[function, slot] = arguments, value
         return value
 
     @contextmanager

@@ -6,13 +6,20 @@ gateways that expose their servers.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, TypeVar
+
+from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, CheckServiceNode, NodeService
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
-from proconsul.domain.mesh.config_entries.kinds import ServiceResolverSubset
+from proconsul.domain.mesh.config_entries.kinds import (
+    ServiceResolverConfigEntry,
+    ServiceResolverSubset,
+)
 from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
+from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import (
@@ -29,14 +36,36 @@ from proconsul.mesh.envoy.registrations import (
 )
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg import fetch
-from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter, destination_filter
+from proconsul.mesh.proxycfg.destinations import (
+    GATEWAYS,
+    DestinationFilter,
+    destination_filter,
+    guarded_ports,
+    is_plain,
+)
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
-from proconsul.mesh.proxycfg.mesh_instances import Group, mesh_instances
+from proconsul.mesh.proxycfg.mesh_instances import (
+    Group,
+    MeshInstances,
+    Shard,
+    mesh_instances,
+    shard_of,
+)
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
+T = TypeVar("T")
 _ALL = ServiceResolverSubset()
+
+
+class _Draft(NamedTuple):
+    """A service whose endpoints depend on further queries, such as the lookup of a host name."""
+
+    service: LocalService
+    subset: ServiceResolverSubset
+    without_gateways: tuple[ClusterEndpoint, ...] = ()
+    """The proxies, if one is healthy and there are terminating gateways, too."""
 
 
 def mesh_gateway_snapshot(
@@ -46,7 +75,9 @@ def mesh_gateway_snapshot(
     trust, servers = inputs.get(fetch.trust), inputs.get(fetch.servers)
     datacenters = inputs.get(fetch.remote_datacenters)
     permitted = destination_filter(gateway, agent, inputs)
-    services = yield from _local_services(inputs, agent.datacenter, permitted)
+    services = yield from _local_services(
+        inputs, agent.datacenter, permitted, guarded_ports(gateway, agent, inputs)
+    )
     limits = inputs.get_section("the limits", fetch.upstream_limits, gateway.service)
     if trust is None or servers is None or datacenters is None:
         return None
@@ -75,56 +106,97 @@ def _remote(datacenter: RemoteDatacenter, permitted: DestinationFilter) -> Remot
 
 
 def _local_services(
-    inputs: ProxyInputs, datacenter: str, permitted: DestinationFilter
+    inputs: ProxyInputs,
+    datacenter: str,
+    permitted: DestinationFilter,
+    guarded: frozenset[int] | None,
 ) -> Steps[list[LocalService]]:
-    resolvers, services = inputs.get(fetch.resolvers) or {}, []
-    by_service = _groups_by_service(inputs)
-    for name in sorted(by_service):
-        groups, resolver = by_service[name], resolvers.get(name, NO_RESOLVER)
-        timeout_s = resolver.connect_timeout_ns / 1e9
-        for label, subset in [("", _ALL), *sorted((resolver.subsets or {}).items())]:
-            if len(groups) == 1 and not label:
-                endpoints = groups[0].endpoints
-            else:
-                endpoints = yield from _subset([group for group in groups if group.target], subset)
-                gateways = yield from _subset(
-                    [group for group in groups if not group.target], subset
-                )
-                # As in sidecars, terminating gateways of a failing service are the last resort.
-                if gateways and any(endpoint.healthy for endpoint in endpoints):
-                    section = f"the subset {label!r} of {name}"
-                    behind = inputs.get_section(
-                        section, fetch.instances, name, datacenter, subset, False
-                    )
-                    gateways = gateways if behind is None or behind.is_healthy else ()
-                endpoints += gateways
-            endpoints = permitted(name, endpoints)
-            services.append(
-                LocalService(name, endpoints, label, timeout_s, resolver.load_balancer or None)
+    """Only changed shards are computed again, and the services that depend on further queries."""
+    instances, services = inputs.get(mesh_instances) or MeshInstances(), list[LocalService]()
+    resolvers = yield from inputs.derive(0, _by_shard, inputs.get(fetch.resolvers) or {})
+    links = []
+    for group in instances.of(""):
+        if group.name and group.rows[0].service.kind == TERMINATING_GATEWAY:
+            section = f"the gateway {group.name}"
+            linked = inputs.get_section(
+                section, fetch.linked_services, group.name, TERMINATING_GATEWAY
             )
-        yield
+            links.append((group, linked or []))
+    gateways = yield from inputs.derive(0, _terminating_gateways, links)
+    for number in sorted(instances.shards.keys() | gateways.keys()):
+        shard = (
+            instances.shards.get(number, {}),
+            gateways.get(number, {}),
+            resolvers.get(number, {}),
+        )
+        finished, drafts = yield from inputs.derive(number, _shard_services, *shard, guarded)
+        services += finished
+        for draft in drafts:
+            services.append(_finish(draft, inputs, datacenter, permitted))
+            yield
     return services
 
 
-def _groups_by_service(inputs: ProxyInputs) -> dict[str, list[Group]]:
-    """Returns the instances that accept calls for each service, by its name in lower case."""
-    found: dict[str, list[Group]] = {}
-    for name, registered in (inputs.get(mesh_instances) or {}).items():
-        for group in registered.groups:
-            if group.target:
-                found.setdefault(group.target, []).append(group)
-            elif name and group.rows[0].service.kind == TERMINATING_GATEWAY:
-                links = inputs.get_section(
-                    f"the gateway {name}", fetch.linked_services, name, TERMINATING_GATEWAY
-                )
-                for link in links or ():
-                    found.setdefault(go_lower(link.service.name), []).append(group)
-    return found
+def _by_shard(by_service: Mapping[str, T]) -> Steps[dict[int, dict[str, T]]]:
+    shards: dict[int, dict[str, T]] = {}
+    for name, value in by_service.items():
+        shards.setdefault(shard_of(name), {})[name] = value
+        yield
+    return shards
+
+
+def _terminating_gateways(
+    links: list[tuple[Group, list[GatewayService]]],
+) -> Steps[dict[int, Shard]]:
+    by_service: Shard = {}
+    for group, linked in links:
+        for link in linked:
+            by_service.setdefault(go_lower(link.service.name), []).append(group)
+    return _by_shard(by_service)
+
+
+def _shard_services(
+    proxies: Shard,
+    gateways: Shard,
+    resolvers: Mapping[str, ServiceResolverConfigEntry],
+    guarded: frozenset[int] | None,
+) -> Steps[tuple[list[LocalService], list[_Draft]]]:
+    finished, drafts = [], []
+    for name in sorted((proxies.keys() | gateways.keys()) - {""}):
+        resolver = resolvers.get(name, NO_RESOLVER)
+        timeout_s, balancer = resolver.connect_timeout_ns / 1e9, resolver.load_balancer or None
+        for label, subset in [("", _ALL), *sorted((resolver.subsets or {}).items())]:
+            own = yield from _subset(proxies.get(name, ()), subset)
+            terminating = yield from _subset(gateways.get(name, ()), subset)
+            endpoints = own + terminating
+            service = LocalService(name, endpoints, label, timeout_s, balancer, shard_of(name))
+            if terminating and any(endpoint.healthy for endpoint in own):
+                drafts.append(_Draft(service, subset, own))
+            elif guarded is None or all(is_plain(guarded, endpoint) for endpoint in endpoints):
+                finished.append(service)
+            else:
+                drafts.append(_Draft(service, subset))
+        yield
+    return finished, drafts
+
+
+def _finish(
+    draft: _Draft, inputs: ProxyInputs, datacenter: str, permitted: DestinationFilter
+) -> LocalService:
+    name, endpoints = draft.service.name, draft.service.endpoints
+    if draft.without_gateways:
+        # As in sidecars, terminating gateways of a failing service are the last resort.
+        section = f"the subset {draft.service.subset!r} of {name}"
+        behind = inputs.get_section(section, fetch.instances, name, datacenter, draft.subset, False)
+        endpoints = endpoints if behind is None or behind.is_healthy else draft.without_gateways
+    return replace(draft.service, endpoints=permitted(name, endpoints))
 
 
 def _subset(
     groups: Sequence[Group], subset: ServiceResolverSubset
 ) -> Steps[tuple[ClusterEndpoint, ...]]:
+    if not groups or (len(groups) == 1 and subset is _ALL):
+        return groups[0].endpoints if groups else ()
     try:
         wanted = compile_filter(proxy_filter(subset), CheckServiceNode)
         rows = yield from wanted.select([row for group in groups for row in group.rows])

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import Context
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -59,7 +59,17 @@ class QueryKey(Struct, frozen=True, cache_hash=True):
 
     fetch: Callable[..., Awaitable[Any]]
     arguments: tuple[Hashable, ...]
-    token: str
+    token: str | None
+    """None if all tokens that may read the whole result share the query."""
+
+
+class CommonReads(NamedTuple):
+    """Lets proxies with different tokens share queries. Only a server knows their permissions exactly."""
+
+    caller: RpcCaller
+    """Reads without a token."""
+    covers: Callable[[QueryKey], bool]
+    """Returns True if the key's token would now get the same result as `caller`."""
 
 
 class ProxyQueries:
@@ -71,9 +81,10 @@ class ProxyQueries:
         caller: RpcCaller,
         leaves: LeafManager,
         scope: TaskScope,
+        common: CommonReads | None = None,
     ) -> None:
         self.datacenter, self.caller, self.leaves = (datacenter, caller, leaves)
-        self.scope = scope
+        self.scope, self.common = scope, common
         self._running: dict[QueryKey, tuple[ProxyQuery, asyncio.Task[None]]] = {}
 
     def listen(self, key: QueryKey, changed: asyncio.Event) -> ProxyQuery:
@@ -100,15 +111,18 @@ class ProxyQueries:
 class ProxyQuery:
     """One blocking query, which is repeated."""
 
-    def __init__(self, queries: ProxyQueries, token: str) -> None:
-        self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
-        self._caller, self._tests_token = queries.caller, True
+    def __init__(self, queries: ProxyQueries, token: str | None) -> None:
+        self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token or ""
+        self._caller = queries.common.caller if token is None and queries.common else queries.caller
+        self._tests_token = True
         self._backoff, self._refusals = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
         """The newest result; None before the first."""
         self.index = 0
         """The index of the newest result; 0 if the next request must not block."""
+        self.cursor = ""
+        """The position of `value`, for a query that fetches only changes."""
         self.wait_ns = WAIT_NS
         """How long the next request may block."""
         self.is_settled = False

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import uuid
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
+from proconsul.domain.filters.filter import Filter
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.requests import IntentionQueryRequest
 from proconsul.rpc import methods
@@ -28,6 +31,7 @@ class Internal:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._scanner = Scanner(context)
+        self._process_id = uuid.uuid4().hex
 
     async def node_info(self, request: o.NodeSpecificRequest, call: Call) -> c.IndexedNodeDump:
         return await self._dump(request, request.node, call)
@@ -61,6 +65,8 @@ class Internal:
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.ServiceDump]]:
+            if request.mesh_cursor is not UNSET and authorizer.reads_whole_catalog():
+                return (yield from self._since_cursor(request.mesh_cursor, wanted))
             catalog, since = self._context.store.catalog, request.mesh_since
             readable = acl.reports or (authorizer.node_read_any() and authorizer.service_read_any())
             if since is None:
@@ -82,6 +88,18 @@ class Internal:
             return acl.result(index, dump, watch)
 
         return await self._scanner.scan("ServiceDump", request, call, query)
+
+    def _since_cursor(self, cursor: str, wanted: Filter) -> Steps[QueryResult[c.ServiceDump]]:
+        """Returns the services that have changed, or all for an unknown cursor. It applies no ACLs."""
+        store, (process_id, _, version) = self._context.store, cursor[:64].partition(":")
+        is_ours = process_id == self._process_id and version.isdecimal()
+        names = store.changed_since(int(version), "service") if is_ours else None
+        cursor = f"{self._process_id}:{store.version}"
+        index, rows, watch = yield from store.catalog.mesh_dump(readable=True, names=names)
+        rows, replaced = (yield from wanted.select(rows)), UNSET if names is None else sorted(names)
+        return QueryResult(
+            index, c.ServiceDump(nodes=rows, cursor=cursor, replaced=replaced), watch
+        )
 
     def _changes(self, rows: list[c.CheckServiceNode], since: int) -> c.ServiceDump:
         """Returns the rows whose service has changed after the index `since`, and the versions of all."""

@@ -17,6 +17,7 @@ from proconsul.domain.catalog.types import (
     NodeService,
     NodeServices,
     ServiceNode,
+    connect_target,
     service_node,
 )
 from proconsul.state.catalog.indexes import kind_index, service_index
@@ -36,6 +37,7 @@ from proconsul.state.tables import (
     NODE_EXTINCTION,
     NODES,
     SERVICES,
+    InstanceKey,
     NodeRows,
     Tables,
 )
@@ -297,13 +299,20 @@ class CatalogQueries:
         """Returns the mesh gateways synchronously, since a datacenter has few."""
         return run_to_completion(self.service_dump(MESH_GATEWAY))
 
-    def mesh_dump(self, *, readable: bool) -> Steps[QueryResult[list[CheckServiceNode]]]:
-        """Returns the instances that accept calls from the mesh, if they are `readable`."""
+    def mesh_dump(
+        self, *, readable: bool, names: Iterable[str] | None = None
+    ) -> Steps[QueryResult[list[CheckServiceNode]]]:
+        """Returns the `readable` instances that accept calls from the mesh. `names` are in lower case."""
         t = self._tables()
         index, watch = self._index_and_watch((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
-        gateways = t.service_kinds.get(TERMINATING_GATEWAY, ())
-        keys = [*chain.from_iterable(t.connect_names.values()), *gateways] if readable else []
-        rows = yield from by_node(t, [keys], instances_of)
+        gateways = t.service_kinds.get(TERMINATING_GATEWAY, {})
+        keys: Iterable[InstanceKey] = chain(chain.from_iterable(t.connect_names.values()), gateways)
+        if names is not None:
+            named = (key for name in names for key in t.service_names.get(name, ()))
+            keys = (
+                at for at in named if at in gateways or connect_target(t.services[at[0]][at[1]])
+            )
+        rows = yield from by_node(t, [list(keys) if readable else []], instances_of)
         return QueryResult(index, rows, watch)
 
     def last_change(self, service: str) -> int:
