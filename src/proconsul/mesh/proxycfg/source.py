@@ -197,7 +197,8 @@ class ProxySource:
         self, proxy_id: str, token: str, state: ProxyState
     ) -> AsyncGenerator[ResourceSet, None]:
         inputs, builder = state.inputs, _Builder(self._shared)
-        unsubscribe = self._registry.subscribe(inputs.changed.set)
+        wake = partial(inputs.changed.set)  # it must differ from the callback of the standby
+        unsubscribe = self._registry.subscribe(wake, proxy_id)
         resources, logged = ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         if state.token != self._registered_token(proxy_id):
@@ -206,6 +207,10 @@ class ProxySource:
             while True:
                 inputs.changed.clear()
                 proxy = await self._authorize(proxy_id, token)
+                # Gateways trust other local services, and exposed checks belong to others.
+                is_isolated = proxy.kind == CONNECT_PROXY and not proxy.proxy.expose.checks
+                unsubscribe()
+                unsubscribe = self._registry.subscribe(wake, proxy_id if is_isolated else None)
                 registered, owner = self._registered_token(proxy_id), self._standby.owner_of(proxy)
                 collecting = _collect(proxy, self._environment, inputs)
                 found = await run_steps(inputs.compute(reading.token(registered), collecting))
