@@ -72,7 +72,7 @@ class HttpInMemory:
         self.outages: Any = None
         self.request_limits = RequestLimits(self.metrics, lambda: self.is_leader, Rates())
         server: Any = self
-        forwarder = Forwarder(
+        forwarder = self.forwarder = Forwarder(
             ForwardConfig("dc1", "dc1", 0.0, acls),
             server,
             self.context.table,

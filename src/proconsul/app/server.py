@@ -212,6 +212,7 @@ class Server:
         self._forwarder = self._make_forwarder()
         self._forwarder.gate = self.recovery_gate.check if config.agent_ca.enabled else None
         self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
+        self.read_as = self._forwarder.read_as
         self.conditional_reads = ConditionalReads(
             self._forwarder,
             self.routes.request_limits,

@@ -39,9 +39,12 @@ def start_xds(
     remote = None
     if catalog is not None:
         from proconsul.mesh.dataplane.catalog import CatalogSource
+        from proconsul.mesh.dataplane.common_reads import common_reads
 
         server, balancer = catalog
-        remote = CatalogSource(environment, queries, server.store, server.acl, balancer)
+        common = common_reads(queries.datacenter, server.acl, server.read_as)
+        shared = ProxyQueries(queries.datacenter, queries.caller, queries.leaves, scope, common)
+        remote = CatalogSource(environment, shared, server.store, server.acl, balancer)
         settings = XdsConfig(acls=settings.acls, catalog_proxies=server.store.catalog.count_proxies)
 
     def watch(

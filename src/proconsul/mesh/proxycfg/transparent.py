@@ -177,9 +177,10 @@ def _claims(
             yield _Claim(Dialed(address), name, upstream, is_assigned=True)
         for address in _limited(local.virtual, TAGGED_MAX, name, inputs):
             yield _Claim(_dialed(address), name, upstream)
-    direct = collector.direct_target(name, upstream)
-    for address in _limited(local.dialed_directly, DIRECT_MAX, name, inputs):
-        yield _Claim(_dialed(address), name, direct)
+    if local.dialed_directly:
+        direct = collector.direct_target(name, upstream)
+        for address in _limited(local.dialed_directly, DIRECT_MAX, name, inputs):
+            yield _Claim(_dialed(address), name, direct)
 
 
 def _limited(hosts: Iterable[str], limit: int, service: str, inputs: ProxyInputs) -> list[str]:

@@ -38,9 +38,8 @@ def merge_rows(
 def merged_instance(store: Store, node: str, service_id: str) -> QueryResult[c.NodeService | None]:
     """Returns one instance with its defaults, or None if it is not registered."""
     index, service, watch = store.catalog.watch_instance(node, service_id)
-    entries = store.config_entries.get(PROXY_DEFAULTS, PROXY_CONFIG_GLOBAL)
-    found = service and merge_service(service, store.config_entries.find)
-    return QueryResult(max(index, entries.index), found, watch.merged(entries.watch))
+    entries = store.config_entries.read(lambda find: service and merge_service(service, find))
+    return QueryResult(max(index, entries.index), entries.value, watch.merged(entries.watch))
 
 
 def merge_service(service: c.NodeService, find: Find) -> c.NodeService:

@@ -21,6 +21,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner
+from proconsul.state.tables import NO_SERVICE
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
 
@@ -96,7 +97,8 @@ class Internal:
         names = store.changed_since(int(version), "service") if is_ours else None
         cursor = f"{self._process_id}:{store.version}"
         index, rows, watch = yield from store.catalog.mesh_dump(readable=True, names=names)
-        rows, replaced = (yield from wanted.select(rows)), UNSET if names is None else sorted(names)
+        rows = yield from wanted.select(rows)
+        replaced = UNSET if names is None else sorted(names - {NO_SERVICE})
         return QueryResult(
             index, c.ServiceDump(nodes=rows, cursor=cursor, replaced=replaced), watch
         )

@@ -147,8 +147,9 @@ class CatalogQueries:
         return self._tables().service(node, service_id)
 
     def watch_instance(self, node: str, service_id: str) -> QueryResult[NodeService | None]:
-        """A service of a node. The watch fires for any service of that node."""
-        index, watch = self._index_and_watch((SERVICES,), ("node-services", go_lower(node)))
+        """A service of a node, with a watch for only that instance."""
+        key = ("instance", go_lower(node), go_lower(service_id))
+        index, watch = self._index_and_watch((SERVICES,), key)
         return QueryResult(index, self.instance(node, service_id), watch)
 
     def count_proxies(self) -> int:

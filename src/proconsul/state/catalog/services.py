@@ -142,7 +142,7 @@ def _put(tx: Transaction, node: str, row: NodeService) -> None:
     if target := connect_target(row):
         tx.touch(("connect", target))
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
-    tx.touch(SERVICES, ("node-services", key[0]))
+    tx.touch(SERVICES, ("node-services", key[0]), ("instance", *key))
     raise_service(tx, row.service, row.kind, row.modify_index if tx.preserve else tx.index)
     if tx.t.rules.services_raise_node_index:
         tx.raise_to(NODES, tx.index)
@@ -160,6 +160,7 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         tx.ungroup(t.services, node, service_id)
         tx.ungroup(t.node_spellings, node, service_id)
         _unlink_service(tx, (node, service_id), row)
+        tx.touch(("instance", node, service_id))
         affected[row.service, row.kind] = None
         if t.rules.services_raise_node_index:
             tx.raise_to(NODES, tx.index)
