@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from itertools import product
 
 import pytest
@@ -17,14 +16,16 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import intentions_of, merged
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.mesh.virtual_ips import AddressOwner, ServiceVirtualIP
+from proconsul.mesh.virtual_ips import allocation
 from proconsul.runtime.scope import TaskScope
 from proconsul.state.store import Store
-from proconsul.testing.virtual_time import VirtualTimeLoop
+from proconsul.state.virtual_ips import find
 from proconsul.util.steps import run_to_completion
-from tests.property.wake_commands import Command, commands, of, rows, some
+from tests.property.wake_commands import IDS, Command, commands, of, rows, some
 from tests.support.mesh_in_memory import READS_ALL, MeshInMemory, settle, sidecar
 
-_NAMES = ("web", "db", "Web", "*")
+_UNREGISTERED = "far"
+_NAMES = ("web", "db", "Web", "*", _UNREGISTERED)
 _NARROW = READS_ALL + ' node "n1" { policy = "deny" } service "db-proxy" { policy = "deny" }'
 _PROXIES = (
     sidecar("web"),
@@ -44,7 +45,11 @@ _ADDRESSES = rows(ServiceVirtualIP, service=rows(AddressOwner, service_name=rows
                   manual_ips=(None, ["10.96.0.1"], ["10.96.0.2"]))
 _INSTANCES = rows(c.RegisterRequest, node=("n1", "n2"), address=("10.0.0.1", "10.0.0.2"),
                   service=rows(sidecar, service=_NAMES[:3], proxy_id=("s1", "s2"), port=(1, 2)))
+_ROWS = rows(ixn.IntentionRequest, op="create", intention=rows(
+    ixn.Intention, id=IDS, source_name=_NAMES, destination_name=_NAMES, source_namespace="default",
+    destination_namespace="default", action="allow"))
 _STEPS = st.one_of(
+    st.tuples(st.just(Type.INTENTION), _ROWS),
     commands(Type.REGISTER, Type.DEREGISTER, Type.TXN, Type.CONFIG_ENTRY, Type.INTENTION),
     st.tuples(st.just(Type.REGISTER), _INSTANCES),
     st.tuples(st.just(Type.SERVICE_INTENTIONS), _INTENTIONS),
@@ -80,7 +85,11 @@ def _check_index_of_intentions(store: Store) -> None:
         assert found == ranked.matching(side, entry)
 
 
-async def _play(history: list[Command]) -> None:
+@pytest.mark.slow
+@pytest.mark.virtual_time
+@settings(max_examples=12, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
+@given(st.lists(_STEPS, min_size=25, max_size=25))
+async def test_a_followed_configuration_equals_one_from_scratch(history: list[Command]) -> None:
     async with TaskScope("following") as scope:
         mesh = MeshInMemory(scope)
         mesh.set_policy("varying", _NARROW)
@@ -88,6 +97,7 @@ async def _play(history: list[Command]) -> None:
         for proxy in _PROXIES:
             mesh.register(proxy)
             mesh.set_token(proxy.id)
+        _ = scope.spawn("addresses", allocation.run(mesh.http.context))
         followed = mesh.serve(scope, *_IDS)
         await settle()
         for step in history:
@@ -98,11 +108,7 @@ async def _play(history: list[Command]) -> None:
             for proxy_id in _IDS:
                 assert followed[proxy_id] == fresh[proxy_id], (proxy_id, step)
             _check_index_of_intentions(mesh.store)
-
-
-@pytest.mark.slow
-@settings(max_examples=12, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
-@given(st.lists(_STEPS, min_size=25, max_size=25))
-def test_a_followed_configuration_equals_one_from_scratch(history: list[Command]) -> None:
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        runner.run(_play(history))
+            for name in (_UNREGISTERED, "web", "db"):
+                assert find(mesh.store.tables, name) or not allocation.spellings_in_mesh(
+                    mesh.store, name
+                )

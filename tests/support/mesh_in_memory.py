@@ -15,7 +15,7 @@ from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.mesh.virtual_ips import ENABLED
+from proconsul.domain.mesh.virtual_ips import ENABLED, ENABLED_FOR_GATEWAYS
 from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.mesh.dataplane.catalog import CatalogSource
 from proconsul.mesh.dataplane.common_reads import common_reads
@@ -60,7 +60,8 @@ class MeshInMemory:
         _ = scope.spawn("tokens", self.http.tokens.watches.run())
         config = ca.CAConfiguration(cluster_id=_id_of("cluster"), provider="consul")
         self.apply(Type.CONNECT_CA, ca.CARequest(op=ca.CA_SET_CONFIG, config=config))
-        self.apply(Type.RECORD, SystemMetadataEntry(ENABLED, "true"))
+        for flag in (ENABLED, ENABLED_FOR_GATEWAYS):
+            self.apply(Type.RECORD, SystemMetadataEntry(flag, "true"))
         self.set_policy("all", READS_ALL)
 
     def set_policy(self, name: str, rules: str) -> None:

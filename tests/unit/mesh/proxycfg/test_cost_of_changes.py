@@ -61,7 +61,7 @@ async def costs_in_a_ring(size: int) -> dict[str, int]:
     """Each service calls the one before it. Every second sidecar is transparent."""
     async with TaskScope("mesh") as scope:
         mesh, names = MeshInMemory(scope), [f"s{number}" for number in range(size)]
-        _ = scope.spawn("addresses", allocation.run(mesh.http.context))
+        allocating = scope.spawn("addresses", allocation.run(mesh.http.context))
         for number, name in enumerate(names):
             mesh.allow(upstream := names[number - 1], name)
             add_pods(mesh, sidecar(name, upstream) if number % 2 else sidecar(name))
@@ -71,6 +71,7 @@ async def costs_in_a_ring(size: int) -> dict[str, int]:
             for name, change in CHANGES.items()
         }
         assert len(served) == size
+        assert not allocating.done()
         return costs
 
 
