@@ -11,13 +11,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
+from proconsul.domain.catalog.types import MESH_GATEWAY, DeregisterRequest, NodeService
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.mesh.envoy.resources import ENDPOINT
 from proconsul.mesh.virtual_ips import allocation
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
-from tests.support.mesh_in_memory import READS_ALL, MeshInMemory, settle, sidecar
+from tests.support.mesh_in_memory import NODE, READS_ALL, MeshInMemory, settle, sidecar
 from tests.support.proxy_support import running_agent
 
 pytestmark = pytest.mark.virtual_time
@@ -112,6 +113,22 @@ async def test_a_mesh_gateway_computes_only_the_shard_of_a_changed_service() -> 
         calls = await calls_after(lambda: mesh.register(sidecar("s0", port=1)))
     assert calls["_add_services"] == 1
     assert calls["connect_target"] + calls["_subset"] + calls["service_sni"] < 15
+
+
+async def test_a_mesh_gateway_drops_a_service_with_its_last_instance() -> None:
+    async with TaskScope("mesh") as scope:
+        mesh = MeshInMemory(scope)
+        add_pods(
+            mesh,
+            sidecar("a"),
+            sidecar("b"),
+            NodeService(MESH_GATEWAY, id="gw", service="gw", port=1),
+        )
+        served = mesh.serve(scope, "gw")
+        await settle()
+        mesh.apply(MessageType.DEREGISTER, DeregisterRequest(node=NODE, service_id="a"))
+        await settle()
+    assert [name.partition(".")[0] for name in served["gw"].of_type(ENDPOINT)] == ["b"]
 
 
 async def test_a_cursor_gives_only_changes_and_only_to_a_token_that_reads_everything() -> None:
