@@ -27,9 +27,10 @@ class Server:
             metrics=Metrics(),
         )
         self._balancer = Balancer(context, lambda: [context] * servers)
+        self._now = asyncio.get_running_loop().time()
+        self._balancer._clock = lambda: self._now
         for proxy in range(90):
             self.connect(proxy)
-        self._now = asyncio.get_running_loop().time()
 
     def connect(self, proxy: int) -> None:
         self._stack.enter_context(self._balancer.serving(proxy, lambda _: self.shed.append(proxy)))
@@ -47,6 +48,14 @@ async def test_a_server_gradually_sheds_what_exceeds_its_share_by_a_tenth() -> N
     assert not server.shed_within(SETTLE_S - 1)
     assert len(server.shed_within(1)) == SHED_MAX
     assert len(server.shed_within(60)) == 90 - 33 - SHED_MAX
+
+
+async def test_the_streams_of_a_crashed_server_displace_none_before_gossip_notices() -> None:
+    server = Server(3)
+    server.shed_within(60)
+    for proxy in range(100, 115):
+        server.connect(proxy)
+    assert not server.shed_within(SETTLE_S - 1)
 
 
 async def test_proxies_that_return_may_stay() -> None:

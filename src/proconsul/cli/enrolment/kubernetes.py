@@ -81,7 +81,7 @@ def renewal_script(invitation: str, namespace: str) -> str:
 def install_command(datacenter: str, namespace: str) -> str:
     return (
         f"helm install consul hashicorp/consul --version {CHART_VERSION} -n {namespace}"
-        f" -f {datacenter}-values.yaml --set global.image=IMAGE"
+        f" -f {datacenter}-values.yaml --set global.image=IMAGE:TAG"
     )
 
 

@@ -24,7 +24,7 @@ MARGIN = Fraction(11, 10)
 SHED_MAX = 10
 """The most streams that are shed in one interval. Another server has to compute each of them."""
 SETTLE_S = 15.0
-"""A younger stream is never shed. It is longer than gossip needs to notice that a server has failed."""
+"""A younger stream is neither counted nor shed, so that gossip first notices if a server has failed."""
 PINNED_S = 600.0
 """A proxy that returns after it was shed may stay for this long."""
 STALE_S = 15.0
@@ -84,7 +84,9 @@ class Balancer:
             self._pinned.clear()
             self._shed(SHED_MAX, "this server does not follow a leader, please try another", now)
         elif len(self.servers) > 1 and context.config.performance.enable_xds_load_balancing:
-            excess = max(len(self._streams) - share, 0)
+            excess = max(
+                sum(now - row.began >= SETTLE_S for row in self._streams.values()) - share, 0
+            )
             self._shed(excess, "this server has too many xDS streams open, please try another", now)
 
     def _shed(self, count: int, reason: str, now: float) -> None:
