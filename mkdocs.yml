@@ -82,6 +82,7 @@ nav:
           - Add and remove datacenters: how-to/federation.md
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
+          - Hub and spoke, and detours: how-to/relays.md
           - Change the primary: how-to/changing-the-primary.md
       - Secure:
           - Keep an audit log: how-to/audit-log.md

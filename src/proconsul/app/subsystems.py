@@ -17,6 +17,7 @@ from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
 from proconsul.federation.primary.promotion.handover import catch_up
 from proconsul.federation.primary.promotion.plan import Planner
+from proconsul.federation.primary.relays import relays
 from proconsul.federation.primary.removal.endpoints import removal
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.status.endpoints import ReportRelay, reports
@@ -83,6 +84,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         promotion(context, promotions, planner, server.role_exchange),
         *found,
         removal(context, network.gossip, server.role_exchange),
+        relays(context, network.gossip),
         machines(context, server.raft, network, server.acl, server.membership_exchange),
         history(context, relay, server.acl, recorder, names),
         replication(context, replicators),

@@ -25,6 +25,7 @@ from proconsul.domain.federation import machines
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.federation.topology import RelaysRequest
 from proconsul.domain.kv import txn
 from proconsul.domain.kv.session import SessionRequest, SessionSpecificRequest
 from proconsul.domain.kv.types import KVSRequest
@@ -99,7 +100,7 @@ FIELDS: dict[type, str] = {
     connect.SignedResponse: "*issued_cert",
     AutoConfigRequest: "node",
     InitialRequest: "node",
-    invitations.InviteRequest: "target roles uses services",
+    invitations.InviteRequest: "target roles uses services spoke",
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
     invitations.RevokeRequest: "",
@@ -115,6 +116,7 @@ FIELDS: dict[type, str] = {
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",
     PromotionPlan: "epoch",
+    RelaysRequest: "relays add_spokes remove_spokes",
     RemovalRequest: "target undo dry_run",
     DCSpecificRequest: "",
     Empty: "",

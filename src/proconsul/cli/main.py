@@ -88,6 +88,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "federation revoke": (".enrolment.invitations:revoke", "Revokes an invitation"),
     "federation matrix": (".federation.matrix:matrix", "Shows which datacenter reaches which"),
     "federation promote": (".federation.promote:promote", "Makes a datacenter the primary"),
+    "federation relays": (".federation.relays:relays", "Shows or sets the relays and spokes"),
     "federation remove": (".federation.remove:remove", "Removes a datacenter"),
     "federation test": (".federation.matrix:test", "Tests one path hop by hop"),
     "federation status": (

@@ -73,6 +73,8 @@ class Capability(Flag):
     """Exchanges and enforces the membership record (ADR 38)."""
     GRANTS = 1 << 22
     """Enforces the service names that are granted to machines, and stores `MeshOnly` (ADR 41)."""
+    RELAYS = 1 << 23
+    """Stores the relays and spokes, and gives gateways their routes (ADR 45)."""
 
     @property
     def names(self) -> list[str]:

@@ -19,6 +19,7 @@ from proconsul.compat.servers import Requirement
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
+from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.fields import Field, declared_fields
 from proconsul.domain.system_metadata import (
@@ -48,6 +49,10 @@ def guarded_requirements(value: Any) -> list[Requirement]:
     row = value.entry if isinstance(value, SystemMetadataRequest) else value
     if isinstance(row, SystemMetadataEntry) and row.key == ONLY_LISTED_KEYS:
         return [Requirement("the list of machines", Capability.MEMBERSHIP)]
+    if isinstance(row, SystemMetadataEntry) and row.key == ROLES.key() and row.value:
+        value = ROLES.decode(row.value)
+    if isinstance(value, Roles):  # an older server may drop a topology without relays
+        return [Requirement("the relays", Capability.RELAYS)] if value.topology.relays else []
     return _search(value, _is_guarded)
 
 

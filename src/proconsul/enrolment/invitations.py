@@ -21,6 +21,7 @@ from proconsul.domain.enrolment.machines import (
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.recovery import RECOVERY
+from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
@@ -56,6 +57,11 @@ async def create(
     _check_usable(context, request, roles, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
     usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
+    admitting = context.membership.refresh().roles.with_removal(site.datacenter, removed=False)
+    if request.spoke:
+        admitting = admitting.with_topology(
+            _with_spoke(context, admitting.topology, site.datacenter)
+        )
     line = inv.InvitationLine(
         secret=secrets.token_urlsafe(SECRET_BYTES),
         pins=pins,
@@ -63,10 +69,9 @@ async def create(
         domain=context.config.identity.domain.rstrip("."),
         roles=roles,
         primary_datacenter=context.datacenter,
-        gateways=primary_gateways(context),
+        gateways=primary_gateways(context, site.datacenter, admitting.topology),
         servers=site.rpc_addresses,
     )
-    admitting = context.membership.refresh().roles.with_removal(site.datacenter, removed=False)
     invitation = inv.Invitation(
         secret_hash=inv.hash_secret(line.secret),
         datacenter=site.datacenter,
@@ -88,6 +93,15 @@ async def create(
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
     )  # fmt: skip
     return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
+
+
+def _with_spoke(context: ServerContext, topology: Topology, name: str) -> Topology:
+    if name in topology.relays or not topology.relays:
+        raise DomainError(
+            f"{name} can be a spoke only if other datacenters are the relays: name them with"
+            f" `proconsul federation relays {context.datacenter}`"
+        )
+    return topology.changed(topology.relays, (*topology.spokes, name), context.unix_ns() // 10**9)
 
 
 async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
@@ -134,7 +148,7 @@ def _check_usable(
             f"there are {INVITATIONS_MAX} invitations already, and each is kept for a day after it"
             " expires: use one for many machines with -uses"
         )
-    if name != primary and not primary_gateways(context):
+    if name != primary and not primary_gateways(context, name, Topology()):
         raise DomainError(
             f"{primary} has no mesh gateway through which {name} could reach it: start one, or add"
             f" one with `proconsul federation invite -role gateway {primary}`"

@@ -250,7 +250,7 @@ async def provision(
         datacenter=site.datacenter,
         domain=context.config.identity.domain.rstrip("."),
         primary_datacenter=context.datacenter,
-        primary_gateways=tuple(map(host_port, primary_gateways(context))),
+        primary_gateways=tuple(map(host_port, primary_gateways(context, site.datacenter))),
         certificate=certificate,
         roots=trusted_roots(context),
         gossip_keys=site.gossip_keys,

@@ -11,6 +11,7 @@ from proconsul.domain.enrolment.agent_ca import AGENTS
 from proconsul.domain.enrolment.machines import NameHolder, Site, SiteRequest
 from proconsul.domain.federation import states
 from proconsul.domain.federation.recovery import RECOVERY
+from proconsul.domain.federation.topology import Topology
 from proconsul.enrolment.gossip_keys import keys_of
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
@@ -26,11 +27,20 @@ LOOKUP_S = 3.0
 _GONE = (MemberStatus.LEFT, MemberStatus.FAILED)
 
 
-def primary_gateways(context: ServerContext) -> tuple[Address, ...]:
-    """Returns the WAN addresses of the gateways that lead to this datacenter's servers, healthy or not."""
-    state = context.store.federation.get(context.datacenter).value
-    gateways = (state.mesh_gateways or ()) if state else ()
-    return states.addresses(states.exposed(gateways), wan=True)
+def primary_gateways(
+    context: ServerContext, caller: str, topology: Topology | None = None
+) -> tuple[Address, ...]:
+    """Returns the WAN addresses at which the datacenter `caller` reaches our servers, healthy or not.
+
+    They are those of our gateways and of relays, in the order of `topology`, by default the present one.
+    """
+    found: list[Address] = []
+    for name in (topology or context.membership.refresh().roles.topology).next_hops(
+        caller, context.datacenter
+    ):
+        state = context.store.federation.get(name).value
+        found += states.addresses(states.exposed((state and state.mesh_gateways) or ()), wan=True)
+    return tuple(found)
 
 
 class Sites:

@@ -24,6 +24,7 @@ from proconsul.domain.federation.membership import (
     Revocation,
 )
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
 
@@ -82,12 +83,15 @@ class _Validator:
         return merged == ours or len(json.encode(merged)) <= bytes_max * factor
 
     def _are_valid_roles(self, roles: Roles) -> bool:
-        counts, numbers = [*roles.removals.values()], list[int]()
+        topology = roles.relaying or Topology()
+        counts, numbers = [*roles.removals.values(), topology.version], list[int]()
         for row in roles.history:
             counts += row.epoch, row.removals
             numbers += row.at_ns, row.index, *(index for _, index in row.replicated)
         return (
             all(map(self._is_count, counts))
+            and len(topology.relays) <= RELAYS_MAX
+            and all(map(_DATACENTER.fullmatch, (*topology.relays, *topology.spokes)))
             and all(0 <= number < 1 << 63 for number in numbers)
             and self._fits(self.record.roles, self.record.roles.merged(roles), ROLES_BYTES_MAX)
         )

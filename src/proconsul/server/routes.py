@@ -105,6 +105,11 @@ class ServerRoutes:
             if server.destination == to:
                 self._router.failed(server)
 
+    def runs_consul(self, datacenter: str) -> bool:
+        """Returns True if a known server of the datacenter is HashiCorp's."""
+        known = self._router.servers(datacenter) or self._router.candidates(datacenter)
+        return not all(server.is_proconsul for server in known)
+
     def knows_datacenter(self, datacenter: str) -> bool:
         return bool(self._router.servers(datacenter))
 

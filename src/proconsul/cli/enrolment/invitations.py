@@ -26,6 +26,7 @@ _PATH = "/v1/operator/federation/invitation"
         "role", "server, gateway or client. May be repeated. Default: server and gateway."
     ),
     strings_flag("service", "A service name that its machines may use. May be repeated."),
+    bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     uint_flag(
@@ -56,6 +57,8 @@ def invite(parsed: Parsed) -> None:
         "Roles": [role for value in parsed["role"] for role in value.split(",")],
         **{key: parsed.given.get(key.lower()) for key in ("Uses", "Servers", "TTL")},
     }
+    if parsed["spoke"]:
+        body["Spoke"] = True
     if parsed["service"]:
         body["Services"] = [name for value in parsed["service"] for name in value.split(",")]
     namespace = parsed["kubernetes-namespace"] or "consul"

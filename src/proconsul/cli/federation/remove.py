@@ -63,6 +63,11 @@ def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[
         f"  Open invitations:    {report.invitations}\n"
         "To shut out its services, sidecars and terminating gateways close all inbound connections once."
     )
+    if spokes := printable(", ".join(report.cut_off)):
+        yield (
+            f"CUTS OFF {spokes}: {target} is their last relay, so they need direct links.\n"
+            "Open those, or name another relay with `proconsul federation relays`."
+        )
     yield from _unconfirmed(report)
     cells = ([cell or "(all)" for cell in astuple(row)] for row in report.references)
     for rows in table(["Kind", "Name", "Field", "Datacenter"], cells):

@@ -137,6 +137,8 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     servers: int | None = None
     ttl_ns: int | None = None
     services: tuple[str, ...] = ()
+    spoke: Annotated[bool, Capability.RELAYS] = False
+    """Also declares `target` a spoke."""
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""

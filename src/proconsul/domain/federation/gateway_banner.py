@@ -2,7 +2,7 @@
 
 Other gateways route that name like a server's. The banner therefore passes a firewall that lets only
 gateways through, and arrives even if no server runs. It is not authenticated, so it contains no names or
-addresses, and only diagnoses depend on it. Consul's gateways close the connection instead.
+addresses, and only diagnoses and relays depend on it. Consul's gateways close the connection instead.
 """
 
 from __future__ import annotations
@@ -12,6 +12,11 @@ from enum import StrEnum
 
 BANNER_NODE = "proconsul-gateway-banner"
 """Takes the place of the node in `<node>.server.<datacenter>.<domain>`."""
+BANNER_PREFIX, RELAY_PREFIX = "gateway ", "relay "
+ROUTE_NODE = f"route.{BANNER_NODE}"
+"""With relays, a gateway routes it like a server's name. A relay answers it with `RELAY_PREFIX` and its
+datacenter, so the caller learns the route that Envoy has chosen. Either text may come as the `Server` header
+of an HTTP response."""
 
 
 class Banner(StrEnum):
@@ -27,3 +32,18 @@ def banner_node_at(host: str, port: int) -> str:
     """Like `BANNER_NODE`, but other gateways route it only to the gateway with this WAN address."""
     label = hashlib.blake2b(f"{host.lower()}:{port}".encode(), digest_size=8).hexdigest()
     return f"{label}.{BANNER_NODE}"
+
+
+def client_hello(name: str) -> bytes:
+    """Returns the smallest ClientHello that asks for a name (RFC 5246, 7.4.1.2; RFC 6066, 3).
+
+    It has no random bytes, because it is a part of Envoy's configuration, and no handshake follows.
+    """
+
+    def vector(length_bytes: int, data: bytes) -> bytes:
+        return len(data).to_bytes(length_bytes) + data
+
+    server_name = b"\0\0" + vector(2, vector(2, b"\0" + vector(2, name.encode())))
+    session, suites, compression = vector(1, b""), vector(2, b"\xc0\x2b"), vector(1, b"\0")
+    body = b"\3\3" + bytes(32) + session + suites + compression + vector(2, server_name)
+    return b"\x16\3\1" + vector(2, b"\1" + vector(3, body))

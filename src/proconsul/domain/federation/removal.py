@@ -34,3 +34,5 @@ class Removal(GoStruct, frozen=True):
     unconfirmed: tuple[str, ...] = ()
     """The remaining servers that did not respond, or whole datacenters if none of their servers is known."""
     exposures: tuple[Exposure, ...] = ()
+    cut_off: tuple[str, ...] = ()
+    """The spokes that lose their last relay."""

@@ -6,9 +6,13 @@ in whatever order they meet (a state-based CRDT; Shapiro et al., 2011).
 
 from __future__ import annotations
 
-from msgspec import Struct, field
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 
 HISTORY_MAX = 64
@@ -39,6 +43,13 @@ class Roles(Struct, frozen=True):
     """All datacenters that are or were the primary, sorted."""
     removals: dict[str, int] = field(default_factory=dict)
     """How often each datacenter was removed or admitted again. It is removed while the count is odd."""
+    relaying: Annotated[Topology | UnsetType, Capability.RELAYS] = UNSET
+    """Unset until an operator names a relay, so that older builds encode the roles alike. Read `topology`."""
+
+    @property
+    def topology(self) -> Topology:
+        """The relays and spokes in force."""
+        return self.relaying.without(self.removed) if self.relaying else Topology()
 
     @property
     def latest(self) -> Promotion:
@@ -81,7 +92,12 @@ class Roles(Struct, frozen=True):
         if removed == (datacenter in self.removed):
             return self
         count = self.removals.get(datacenter, 0) + 1
-        return replace(self, removals=dict(sorted({**self.removals, datacenter: count}.items())))
+        removals = dict(sorted({**self.removals, datacenter: count}.items()))
+        return replace(self, removals=removals).with_topology(self.topology.without([datacenter]))
+
+    def with_topology(self, topology: Topology) -> Roles:
+        """Returns the roles with the result of `topology.changed`."""
+        return replace(self, relaying=topology) if topology.version else self
 
     def merged(self, other: Roles) -> Roles:
         """Returns what follows from both copies."""
@@ -89,6 +105,9 @@ class Roles(Struct, frozen=True):
             max(self.history, other.history),
             tuple(sorted({*self.primaries, *other.primaries})),
             dict(sorted([*self.removals.items(), *other.removals.items()])),
+            max(self.relaying, other.relaying)
+            if self.relaying and other.relaying
+            else self.relaying or other.relaying,
         )
 
     def is_void(self, promotion: Promotion) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
@@ -10,6 +12,7 @@ from proconsul.domain.base import ZERO_TIME, is_nil, raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.federation import states as f
+from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states.anti_entropy import (
     FederationStateAntiEntropy,
@@ -31,8 +34,10 @@ from proconsul.util.steps import Steps
 class FederationStateEndpoints:
     """The lists of gateways of all datacenters."""
 
-    def __init__(self, context: ServerContext) -> None:
-        self._context = context
+    def __init__(
+        self, context: ServerContext, runs_consul: Callable[[str], bool] = lambda _: False
+    ) -> None:
+        self._context, self._runs_consul = context, runs_consul
         self._scanner = Scanner(context)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
@@ -83,7 +88,18 @@ class FederationStateEndpoints:
                 if rows:
                     found[state.datacenter] = rows
             response = c.DatacenterIndexedCheckServiceNodes(datacenter_nodes=found)
-            return acl.result(index, response, watch)
+            metadata = self._context.store.metadata
+            _, roles, of_roles = metadata.get(ROLES)
+            if roles and (topology := roles.topology).relays:
+                here = self._context.datacenter
+                hops = {
+                    name: topology.next_hops(here, name)
+                    for name in found
+                    if not self._runs_consul(name)
+                }
+                response = replace(response, next_hops=hops, is_relay=here in topology.relays)
+            index = max(index, metadata.row(ROLES.key()).modify_index)
+            return acl.result(index, response, watch.merged(of_roles))
 
         return await self._scanner.scan("ListMeshGateways", request, call, query)
 
@@ -95,7 +111,7 @@ def federation_states(
     locator: GatewayLocator | None,
 ) -> Subsystem:
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
-    states, config = FederationStateEndpoints(context), context.config
+    states, config = FederationStateEndpoints(context, routes.runs_consul), context.config
     replicator = FederationStates(context, publisher, locator).replicator()
     leader_routines: dict[str, Work] = {}
     primary_routines: dict[str, Work] = {}

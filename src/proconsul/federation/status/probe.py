@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -25,7 +23,7 @@ from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway
-from proconsul.net import tcp, trust
+from proconsul.federation.transport.routes import read_banner
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -168,15 +166,8 @@ class FederationProber:
                 min(PROBE_S, 2 * self._timeout_s(datacenter))
             )  # it decides the cause
             try:
-                async with asyncio.timeout_at(until):
-                    stream = await tcp.connect(gateway.address, until)
-                    try:
-                        await stream.write(
-                            _client_hello(server_name(datacenter, self._domain, node))
-                        )
-                        return Banner(bytes(await stream.read()).decode())
-                    finally:
-                        stream.abort()
+                name = server_name(datacenter, self._domain, node)
+                return Banner(await read_banner(gateway.address, name, until))
             except (ProconsulError, OSError, ValueError):
                 return None
 
@@ -270,11 +261,3 @@ async def _clock_ahead_s(
     except (ProconsulError, TimeoutError):  # older servers lack the method
         return 0.0
     return clock.unix_s - (sent_at + time.time()) / 2
-
-
-def _client_hello(name: str) -> bytes:
-    outgoing = ssl.MemoryBIO()
-    tls = trust.client_context(()).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=name)
-    with suppress(ssl.SSLWantReadError):
-        tls.do_handshake()
-    return outgoing.read()

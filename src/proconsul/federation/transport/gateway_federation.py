@@ -7,6 +7,7 @@ import logging
 import random
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.retry_join import Resolver
@@ -16,6 +17,7 @@ from proconsul.federation.transport.gateway_connect import GatewayConnect, Gatew
 from proconsul.federation.transport.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.federation.transport.routed import RoutedDatacenters
+from proconsul.federation.transport.routes import RouteMonitor
 from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.blocking import next_change
@@ -109,6 +111,8 @@ class Federation:
         _ = scope.supervise("gateway-locator", lambda: self._follow_gateways(limiter))
         _ = scope.supervise("federation-metrics", self._measure)
         _ = scope.supervise("join-wan", self._join_wan)
+        routes = RouteMonitor(self._context, self.locator, partial(self._retire, connections))
+        _ = scope.supervise("routes", routes.run)
         _ = scope.supervise("greet", self._greeter.run)
 
     def refresh_primary_gateways(
@@ -133,10 +137,13 @@ class Federation:
         """Closes the first connections to the primary as soon as this datacenter's own gateways are known."""
         normal, identity = self.locator.in_normal_state, self._context.config.identity
         if normal and not self._was_normal and not identity.is_primary:
-            connections.retire(identity.primary_datacenter)
-            if self.transport is not None:
-                self.transport.retire(identity.primary_datacenter)
+            self._retire(connections, identity.primary_datacenter)
         self._was_normal = normal
+
+    def _retire(self, connections: ConnectionPool, datacenter: str) -> None:
+        connections.retire(datacenter)
+        if self.transport is not None:
+            self.transport.retire(datacenter)
 
     def _needs_help(self) -> bool:
         primary = self._context.config.identity.primary_datacenter
@@ -197,11 +204,12 @@ class Federation:
             # The catalog is more recent than the federation state, which comes back from the primary. But
             # after a start, the catalog may still be empty.
             catalog = local.value if local.value else None
+            self.locator.topology = self._context.membership.refresh().roles.topology
             self.locator.update(states.value, catalog)
             limiter.gateways = frozenset(
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )
-            await next_change((states.watch, local.watch), 60.0)
+            await next_change((states.watch, local.watch, store.metadata.version().watch), 60.0)
 
     async def _join_wan(self) -> None:
         wan = self._gossip().wan

@@ -22,12 +22,14 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
+from functools import partial
 
 from msgspec import Struct
 from typing_extensions import override
 
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import FederationState, addresses, exposed, usable
+from proconsul.domain.federation.topology import Topology
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 
@@ -77,6 +79,10 @@ class GatewayLocator:
         self.datacenter, self.primary = datacenter, primary
         self.configured_primary = primary
         """The datacenter for which `primary_gateways` was written. A promotion does not change it."""
+        self.topology = Topology()
+        """It counts from the next `update`. The gateways of relays then stand in for the primary's."""
+        self._unlinked: frozenset[Address] = frozenset()
+        """The gateways that this datacenter must not dial, because it or theirs is a spoke."""
         self._rng = rng
         self._fallback: tuple[Address, ...] = ()
         self._replicated: tuple[Address, ...] = ()
@@ -109,12 +115,15 @@ class GatewayLocator:
         by_datacenter = {state.datacenter: state.mesh_gateways or () for state in states}
         local = catalog if catalog is not None else by_datacenter.get(self.datacenter, ())
         new_local = addresses(usable(local)[:ADDRESSES_MAX], wan=False)
-        in_primary = usable(by_datacenter.get(self.primary, ()))
+        hops = self.topology.next_hops(self.datacenter, self.primary)
+        in_primary = usable(row for name in hops for row in by_datacenter.get(name, ()))
         new_replicated = addresses(in_primary[:ADDRESSES_MAX], wan=True)
         seen = {
             name: addresses(exposed(nodes)[:ADDRESSES_MAX], wan=name != self.datacenter)
             for name, nodes in (by_datacenter | {self.datacenter: local}).items()
         }
+        has_link = partial(self.topology.has_link, self.datacenter)
+        self._unlinked = frozenset(at for name in seen if not has_link(name) for at in seen[name])
         self._registered = seen[self.datacenter]
         self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}
@@ -192,7 +201,7 @@ class GatewayLocator:
         direct = [Gateway(address, GatewaySource.REPLICATED) for address in self._replicated] + [
             Gateway(address, GatewaySource.CONFIGURED)
             for address in self._fallback
-            if address not in self._replicated
+            if address not in self._replicated and address not in self._unlinked
         ]
         return direct + local if self._bypasses_local else local + direct
 

@@ -25,6 +25,7 @@ class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
     servers: int | None = None
     ttl: str | None = None
     services: tuple[str, ...] = ()
+    spoke: bool = False
 
 
 async def create(api: HttpApi, req: ApiRequest) -> Response:
@@ -39,6 +40,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             uses=body.uses,
             servers=body.servers,
             services=body.services,
+            spoke=body.spoke,
             ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
             **api.write_options(req),
         )

@@ -2,7 +2,7 @@
 
 Follows the reference's agent/xds/{clusters,endpoints}.go, and adds what it lacks. There, one gateway or
 server that swallows packets can stop the others. Here, connect timeouts are short, an address is ejected
-after its first failure, and sockets notice a dead peer. There are no active health checks, because they would
+after its first failure, and sockets notice a dead peer. Only `relays` adds active health checks, because they
 open connections across the WAN all the time.
 """
 

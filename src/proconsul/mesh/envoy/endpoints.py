@@ -16,6 +16,7 @@ from proconsul.util.address import is_ip
 WEIGHT_MAX = 128
 OVERPROVISIONING_PERCENT = 1_000_000
 """With this factor, a priority keeps all traffic as long as one of 10,000 endpoints is healthy."""
+RELAY_MATCH = {"relay": True}
 _HOST = re.compile(r"[\w.:-]{1,253}", re.ASCII)
 
 
@@ -37,6 +38,8 @@ class Priority(Struct, frozen=True):
     datacenter: str = ""
     zone: str = ""
     """If it is set, Envoy counts the HTTP responses of these endpoints under this name, too."""
+    is_relay: bool = False
+    """True for the gateways of a relay, whose metadata then match `RELAY_MATCH`."""
 
 
 @lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
@@ -64,6 +67,10 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResou
         members[number].append(member)
         if endpoint.name:
             members[number][-1].endpoint.hostname = endpoint.name
+        if priorities[number].is_relay:
+            members[number][-1].metadata.filter_metadata["envoy.transport_socket_match"].update(
+                RELAY_MATCH
+            )
         has_names = has_names or not is_ip(endpoint.host)
     return XdsResource.of(cluster, message), has_names
 

@@ -17,12 +17,18 @@ from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
-from msgspec import Struct
+from msgspec import Struct, structs
 
-from proconsul.domain.federation.gateway_banner import BANNER_NODE, Banner, banner_node_at
+from proconsul.domain.federation.gateway_banner import (
+    BANNER_NODE,
+    RELAY_PREFIX,
+    ROUTE_NODE,
+    Banner,
+    banner_node_at,
+)
 from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
-from proconsul.mesh.envoy import clusters, listeners
+from proconsul.mesh.envoy import clusters, listeners, relays
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
@@ -52,6 +58,10 @@ class RemoteDatacenter:
     name: str
     gateways: tuple[ClusterEndpoint, ...]
     server_gateways: tuple[ClusterEndpoint, ...]
+    next_hops: tuple[str, ...] = ()
+    """With relays: the datacenters whose gateways lead there, in order. Its own name is the direct link."""
+    has_transit: bool = False
+    """True if this gateway relays the streams of others to it."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -109,6 +119,11 @@ class _Route:
     for_servers: bool = True
     has_banners: bool = False
     """True if the endpoints are gateways that can be asked for their banners one by one."""
+    detours: tuple[Priority, ...] = ()
+    """If there are any, they replace `endpoints`, which may be their first."""
+    check_name: str = ""
+    """With relays: the server name by which Envoy checks the route."""
+    has_transit: bool = False
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -129,6 +144,15 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
     assembly.add(
         "the listener", _listeners, snapshot.binds, [*routes.values()], local_names, banner
     )
+    if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
+        assembly.add(
+            "the transit",
+            _transit,
+            snapshot.datacenter,
+            snapshot.binds,
+            relayed,
+            snapshot.is_dns_logical,
+        )
     return assembly.finish()
 
 
@@ -153,17 +177,19 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
             continue
         suffix = datacenter_sni(datacenter.name, snapshot.trust_domain)
         timeout_s = snapshot.connect_timeout_s
-        yield _Route(suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False)
+        route = _Route(suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False)
+        yield _with_relays(route, datacenter, snapshot)
         if snapshot.wan_federation:
             servers = server_sni(datacenter.name, snapshot.domain)
             names, timeout_s = (f"*.{servers}", servers), clusters.REMOTE_CONNECT_TIMEOUT_S
-            yield _Route(
+            route = _Route(
                 servers,
                 names,
                 datacenter.server_gateways,
                 timeout_s,
                 has_banners=snapshot.banner is not None,
             )
+            yield _with_relays(route, datacenter, snapshot)
     if snapshot.wan_federation:
         every = server_sni(own, snapshot.domain)
         endpoints = tuple(server.endpoint for server in snapshot.servers)
@@ -173,13 +199,63 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
             yield _Route(name, (name,), (server.endpoint,), clusters.SERVER_CONNECT_TIMEOUT_S)
 
 
+def _with_relays(route: _Route, to: RemoteDatacenter, snapshot: MeshGatewaySnapshot) -> _Route:
+    if not to.next_hops:
+        return route
+    gateways = {
+        row.name: row.server_gateways if route.for_servers else row.gateways
+        for row in snapshot.datacenters
+    }
+    detours = tuple(
+        _checked(gateways.get(name, ()), name, is_relay=name != to.name) for name in to.next_hops
+    )
+    node = f"{'servers' if route.for_servers else 'services'}.{BANNER_NODE}"
+    return replace(
+        route,
+        endpoints=route.endpoints if to.name in to.next_hops else (),
+        detours=() if to.next_hops == (to.name,) else detours,
+        check_name=server_sni(to.name, snapshot.domain, node),
+        has_transit=to.has_transit,
+    )
+
+
+def _checked(
+    gateways: tuple[ClusterEndpoint, ...], datacenter: str = "", *, is_relay: bool = False
+) -> Priority:
+    """Envoy's own checks decide if the catalog has no healthy gateway, as when their agents are down."""
+    if not any(row.healthy for row in gateways):
+        gateways = tuple(structs.replace(row, healthy=True) for row in gateways)
+    return Priority(gateways, datacenter, is_relay=is_relay)
+
+
+def _transit(
+    datacenter: str, binds: Sequence[Bind], routes: Sequence[_Route], is_dns_logical: bool
+) -> Part:
+    """Yields what a relay needs. Its clusters have no detours, which is what prevents loops."""
+    chains = []
+    for route in routes:
+        name = f"{relays.TRANSIT}~{route.cluster}"
+        cluster = clusters.new_cluster(name, route.connect_timeout_s, for_servers=route.for_servers)
+        relays.check_routes(cluster, route.check_name)
+        yield from clusters.with_endpoints(
+            cluster, (_checked(route.endpoints),), is_dns_logical=is_dns_logical
+        )
+        chains.append(_chain(name, (*route.server_names, route.check_name), _forward(route, name)))
+    if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
+        chains.append(_chain("route", names, relays.reliable_banner(RELAY_PREFIX + datacenter)))
+    yield from relays.transit_listener(binds, chains)
+
+
 def _cluster(route: _Route, is_dns_logical: bool, limits: Mapping[str, int] | None) -> Part:
     cluster = clusters.new_cluster(
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
     if not route.for_servers:
         clusters.set_limits(cluster, Settings(limits))
-    priorities = (Priority(route.endpoints),)
+    if route.detours:
+        relays.check_routes(cluster, route.check_name)
+        relays.mark_detours(cluster)
+    priorities = route.detours or (Priority(route.endpoints),)
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
     addresses = {
         ((row.name or row.host).lower(), row.port): row.host.lower()
@@ -219,13 +295,13 @@ def _listeners(
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
     chains = [_chain("services", [local_names], by_name, proxy)]
     for route in routes:
-        attempts = (
-            listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
-        )
-        proxy = listeners.tcp_filter(
-            f"mesh_gateway.{route.cluster}", route.cluster, attempts, for_servers=route.for_servers
-        )
+        proxy = _forward(route, route.cluster)
         chains.append(_chain(route.cluster, route.server_names, proxy))
+        if route.for_servers and route.check_name:  # a further name would drain the chain above
+            name = f"{ROUTE_NODE}.{route.cluster}"
+            chains.append(_chain(name, [name], proxy))
+    if any(route.has_transit for route in routes):
+        chains.append(relays.transit_chain())
     # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
     # prefers this chain if the client offers any of its protocols.
     names = [local_names, *(name for route in routes for name in route.server_names)]
@@ -242,7 +318,19 @@ def _listeners(
                 "banner", [name, f"*.{name}"], listeners.network_filter("direct_response", response)
             )
         )
+        if any(route.check_name for route in routes):
+            checks = [f"{label}.{name}" for label in ("route", "servers", "services")]
+            chains.append(_chain("checks", checks, relays.reliable_banner(text.strip())))
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
+
+
+def _forward(route: _Route, cluster: str) -> Filter:
+    attempts = (
+        listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
+    )
+    return listeners.tcp_filter(
+        f"mesh_gateway.{cluster}", cluster, attempts, for_servers=route.for_servers
+    )
 
 
 def _chain(

@@ -30,7 +30,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryResolver,
 )
 from proconsul.domain.mesh.rules import failover_order
-from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy import clusters, relays, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
@@ -78,6 +78,8 @@ class ResolvedUpstream(Struct, frozen=True):
     chain: CompiledDiscoveryChain
     targets: Mapping[str, UpstreamTarget]
     config: Mapping[str, Any] | None = None
+    may_detour: bool = False
+    """True if pooled connections could stay on a relay after the direct link has returned."""
 
     @property
     def is_plain(self) -> bool:
@@ -107,6 +109,7 @@ class _Cluster(Struct, frozen=True):
     config: Mapping[str, Any] | None
     is_plain: bool
     balancer: LoadBalancer | None
+    may_detour: bool
 
 
 def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
@@ -181,6 +184,7 @@ def _add_stage(
         config=upstream.config,
         is_plain=upstream.is_plain,
         balancer=node.load_balancer or None,
+        may_detour=upstream.may_detour,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -245,6 +249,8 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         idle = clusters.duration(PING_AFTER_S)
         pings = KeepaliveSettings(connection_idle_interval=idle, timeout=cluster.connect_timeout)
         clusters.use_http2(cluster, pings)
+    if wanted.may_detour:
+        relays.renew_connections(cluster)
     _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
     clusters.set_limits(cluster, settings.block("limits"))
     resources = clusters.with_endpoints(cluster, priorities)

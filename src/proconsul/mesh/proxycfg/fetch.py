@@ -334,8 +334,19 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
             exposing = [node for node in nodes or () if exposes_servers(node.service)]
             gateways = endpoints_of(nodes or (), wan=True)
             for_servers = endpoints_of(exposing, wan=True)
-            found[name] = RemoteDatacenter(name, gateways, for_servers)
+            hops = (response.next_hops or {}).get(name, ())
+            found[name] = RemoteDatacenter(
+                name, gateways, for_servers, hops, bool(hops and response.is_relay)
+            )
     return found
+
+
+async def with_detours(query: ProxyQuery) -> frozenset[str]:
+    """Returns the datacenters to which our gateways have more than one route."""
+    query.make_optional()
+    return frozenset(
+        name for name, row in (await remote_datacenters(query)).items() if len(row.next_hops) > 1
+    )
 
 
 async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:

@@ -102,6 +102,8 @@ def _remote(datacenter: RemoteDatacenter, permitted: DestinationFilter) -> Remot
         datacenter.name,
         permitted(GATEWAYS, datacenter.gateways),
         permitted(GATEWAYS, datacenter.server_gateways),
+        datacenter.next_hops,
+        datacenter.has_transit,
     )
 
 

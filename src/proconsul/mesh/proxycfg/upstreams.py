@@ -82,7 +82,7 @@ class Upstreams:
                 renamed[key] = replace(target, name=name)
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
-        return ResolvedUpstream(chain, targets, wanted.config)
+        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(chain, targets))
 
     def local_instances(self, service: str) -> fetch.Instances:
         """Returns the proxies in this datacenter that accept calls for a service."""
@@ -141,7 +141,18 @@ class Upstreams:
                 mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
-        return ResolvedUpstream(chain, {name: self._target(target, found)}, wanted.config)
+        targets = {name: self._target(target, found)}
+        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(chain, targets))
+
+    def _may_detour(
+        self, chain: chains.CompiledDiscoveryChain, targets: dict[str, UpstreamTarget]
+    ) -> bool:
+        remote = {row.datacenter for row in targets.values() if row.is_routed_by_sni} - {
+            self._datacenter
+        }
+        if not remote or chain.protocol == "tcp":
+            return False
+        return not remote.isdisjoint(self._inputs.get(fetch.with_detours) or ())
 
     def _configured_mode(self, found: fetch.Instances) -> str:
         """Returns the gateway mode that config entries set for the result of a prepared query."""

@@ -8,6 +8,7 @@ from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.removal import Removal, RemovalRequest
+from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Access, Method, Owner, Routing, write
 
 # fmt: off
@@ -40,6 +41,8 @@ FEDERATION_PROMOTE = write("Federation.Promote", p.PromoteRequest, p.PromotionPl
 # The handler enters the fence itself, after it has asked the other servers.
 FEDERATION_REMOVE = write("Federation.Remove", RemovalRequest, Removal, Routing.PRIMARY,
     owner=Owner.PRIMARY, is_fenced=False)
+FEDERATION_RELAYS = write("Federation.Relays", RelaysRequest, RelaysResponse, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
 FEDERATION_CATCH_UP = write("Federation.CatchUp", p.PromoteRequest, int, owner=Owner.DATACENTER)
 FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.PrimaryStatus)
 FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])

@@ -194,6 +194,21 @@ class Planner:
         known |= {state.datacenter for state in self._context.store.federation.all().value}
         for name in sorted(known - responding - {target} - self._context.membership.roles.removed):
             yield f"{name} does not respond. It will follow {target} when it is back", False
+        topology = self._context.membership.roles.topology
+        if spokes := topology.cut_off(set(topology.relays) - responding):
+            lost = known - {target, *topology.relays} if target in spokes else spokes
+            yield (
+                "no relay responds, which cuts"
+                f" {', '.join(sorted(lost)) or 'new datacenters'} off from {target}:"
+                f" afterwards, open the links to {target}, and run `proconsul federation relays {target}`",
+                False,
+            )
+        elif target in topology.spokes:
+            relays = ", ".join(topology.relays)
+            yield (
+                f"{target} is a spoke, so the loss of {relays} would cut all others off from the primary",
+                False,
+            )
         if target not in responding:
             names = ", ".join(sorted(responding))
             yield (

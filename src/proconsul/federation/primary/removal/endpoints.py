@@ -99,6 +99,7 @@ class _Removals:
             tokens=(*tokens, *await logins_of(context, target)),
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, facts),
+            cut_off=record.roles.topology.cut_off([target]),
             exposures=(*exposures(context), *await compute(listed_by, record, target)),
         )
 

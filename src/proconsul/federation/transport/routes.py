@@ -1,0 +1,116 @@
+"""Finds out whether this datacenter's gateways reach each other datacenter directly or by a relay.
+
+Envoy chooses the route (ADR 45). A server only observes it, for its metrics, and because its long-lived
+connections would otherwise stay on a detour for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from proconsul.domain.federation.gateway_banner import (
+    BANNER_PREFIX,
+    RELAY_PREFIX,
+    ROUTE_NODE,
+    client_hello,
+)
+from proconsul.domain.federation.server_names import server_name
+from proconsul.domain.federation.topology import Topology
+from proconsul.federation.transport.locator import GatewayLocator, GatewaySource
+from proconsul.net import tcp
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.util.address import Address
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+INTERVAL_S, TIMEOUT_S = 2.0, 3.0
+
+
+async def read_banner(gateway: Address, name: str, deadline: float) -> str:
+    """Returns a gateway's own response to a server name. Raises `ProconsulError`, `OSError`, `ValueError`."""
+    async with asyncio.timeout_at(deadline):
+        stream = await tcp.connect(gateway, deadline)
+        try:
+            await stream.write(client_hello(name))
+            return bytes(await stream.read()).decode()
+        finally:
+            stream.abort()
+
+
+async def next_hop(
+    gateway: Address, datacenter: str, domain: str, topology: Topology, deadline: float
+) -> str:
+    """Returns the datacenter that a local gateway dials for `datacenter` now: that one, a relay, or ""."""
+    with suppress(ProconsulError, OSError, ValueError):
+        banner = await read_banner(gateway, server_name(datacenter, domain, ROUTE_NODE), deadline)
+        text = banner.rpartition("\r\nserver: ")[2].partition("\r\n")[0]
+        if text.startswith(BANNER_PREFIX):
+            return datacenter
+        if (relay := text.removeprefix(RELAY_PREFIX)) in topology.relays:
+            return relay
+    return ""
+
+
+class RouteMonitor:
+    """`retire(datacenter)` makes further calls and packets to a datacenter use new connections."""
+
+    def __init__(
+        self, context: ServerContext, locator: GatewayLocator, retire: Callable[[str], None]
+    ) -> None:
+        self._context, self._locator, self._retire = context, locator, retire
+        self._hops: dict[tuple[str, Address], str] = {}
+        """The last result of `next_hop`, by destination and local gateway."""
+        self._detours: dict[str, bool] = {}
+
+    async def run(self) -> None:
+        """Probes while there are relays, until it is cancelled."""
+        membership = self._context.membership
+        while True:
+            record = membership.current
+            await self._probe(topology := record.roles.topology)
+            await (asyncio.sleep(INTERVAL_S) if topology.relays else membership.next_change(record))
+
+    async def _probe(self, topology: Topology) -> None:
+        context, here = self._context, self._context.datacenter
+        names = {state.datacenter for state in context.store.federation.all().value} - {here}
+        pairs = [
+            (name, gateway.address)
+            for name in sorted(names)
+            if topology.next_hops(here, name) != (name,)
+            for gateway in self._locator.known(name)
+            if gateway.source is GatewaySource.CATALOG
+        ]
+        domain, deadline = (
+            context.config.identity.domain,
+            asyncio.get_running_loop().time() + TIMEOUT_S,
+        )
+        probes = (next_hop(gateway, name, domain, topology, deadline) for name, gateway in pairs)
+        before, self._hops = (
+            self._hops,
+            dict(zip(pairs, await run_concurrently("routes", probes), strict=True)),
+        )
+        for name in {
+            pair[0] for pair, hop in self._hops.items() if hop and hop != before.get(pair, "")
+        }:
+            self._retire(name)
+        self._report(topology)
+
+    def _report(self, topology: Topology) -> None:
+        """A detour is any route but the first choice, so a spoke's first relay is none."""
+        here, relays = self._context.datacenter, dict.fromkeys(self._detours, "")
+        for (name, _), hop in self._hops.items():
+            relays[name] = (
+                hop if hop in topology.next_hops(here, name)[1:] else relays.get(name, "")
+            )
+        for name, relay in relays.items():
+            if relay and not self._detours.get(name):
+                log.warning("calls take a detour: datacenter=%s relay=%s", name, relay)
+            self._detours[name] = bool(relay)
+            self._context.metrics.gauge(
+                "consul.federation.detour", int(bool(relay)), (("datacenter", name),)
+            )

@@ -1,0 +1,51 @@
+"""The endpoint of `federation relays`, which Consul does not have."""
+
+from __future__ import annotations
+
+import msgspec
+
+from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.promotion import RolesRequest
+from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse, Topology
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.rpc import methods
+
+BODY_BYTES_MAX = 8192
+
+
+class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
+    relays: tuple[str, ...] | None = None
+    add_spokes: tuple[str, ...] = ()
+    remove_spokes: tuple[str, ...] = ()
+
+
+async def relays(api: HttpApi, req: ApiRequest) -> Response:
+    """/v1/operator/federation/relays: GET returns this datacenter's copy, and PUT changes the primary's."""
+    try:
+        found = await (_change if req.request.method == "PUT" else _read)(api, req)
+    except UnknownMethodError:
+        raise HttpError(409, "The servers know no relays: first upgrade them") from None
+    return api.json(req, {"Relays": list(found.relays), "Spokes": list(found.spokes)})
+
+
+async def _read(api: HttpApi, req: ApiRequest) -> Topology | RelaysResponse:
+    await api.agent.access.require_federation_read(api.token(req))
+    return (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles.topology
+
+
+async def _change(api: HttpApi, req: ApiRequest) -> Topology | RelaysResponse:
+    if len(req.request.body) > BODY_BYTES_MAX:
+        raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
+    try:
+        body = msgspec.json.decode(req.request.body, type=prepared(_Body))
+    except (msgspec.DecodeError, ValueError) as error:
+        raise bad_request(f"Invalid relays: {error}") from None
+    request = RelaysRequest(token=api.token(req), **msgspec.structs.asdict(body))
+    response = await api.agent.rpc(methods.FEDERATION_RELAYS, request)
+    if response.refusal:
+        raise HttpError(409, response.refusal)
+    return response

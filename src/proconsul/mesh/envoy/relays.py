@@ -1,0 +1,123 @@
+"""How Envoy takes a detour, and how a relay forwards it. ADR 45 has the argument against loops.
+
+`mesh_gateway` decides which routes get these settings. Without relays, none does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain, ListenerFilter
+from envoy.extensions.filters.http.router.v3.router_pb2 import Router
+from envoy.extensions.filters.listener.proxy_protocol.v3.proxy_protocol_pb2 import ProxyProtocol
+from envoy.extensions.filters.network.http_connection_manager.v3 import (
+    http_connection_manager_pb2 as http_pb2,
+)
+from envoy.extensions.transport_sockets.proxy_protocol.v3.upstream_proxy_protocol_pb2 import (
+    ProxyProtocolUpstreamTransport,
+)
+from envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2 import RawBuffer
+from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
+
+from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
+from proconsul.mesh.envoy import clusters, listeners
+from proconsul.mesh.envoy.assembly import Part
+from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.endpoints import RELAY_MATCH
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.resources import XdsResource, encode, pack
+
+TRANSIT = "transit"
+CHECK_INTERVAL_S, CHECK_TIMEOUT_S = 1.5, 2.75
+"""Two checks in a row must fail, which takes at most 7.2 s. One survives a lost packet on each hop."""
+POOLED_S_MAX = 40.0
+"""After this time, a sidecar sends new HTTP requests on a new connection. Running ones are not cut."""
+
+
+def check_routes(cluster: Cluster, server_name: str) -> None:
+    """Makes a gateway use only those endpoints through which this name yields a banner."""
+    cluster.health_checks.add(
+        timeout=duration(CHECK_TIMEOUT_S),
+        interval=duration(CHECK_INTERVAL_S),
+        no_traffic_interval=duration(CHECK_INTERVAL_S),
+        interval_jitter=duration(0.1),
+        unhealthy_edge_interval=duration(0.05),
+        unhealthy_threshold={"value": 2},
+        healthy_edge_interval=duration(0.5),
+        healthy_threshold={"value": 2},
+        reuse_connection={"value": False},  # a firewall may keep only established connections
+        tcp_health_check={
+            "send": {"text": client_hello(server_name).hex()},  # Envoy would not send "binary"
+            "receive": [{"text": BANNER_PREFIX.encode().hex()}],
+        },
+    )
+    cluster.close_connections_on_host_health_failure = True
+    cluster.ClearField("outlier_detection")  # one lost packet would close all connections
+    cluster.common_lb_config.healthy_panic_threshold.value = 0
+
+
+def reliable_banner(text: str) -> Filter:
+    """Returns a filter whose response contains `text`, and is retransmitted if it is lost.
+
+    `direct_response` closes with the ClientHello unread, which resets the connection. The HTTP filter reads
+    it, refuses its first byte, and closes in order. `text` is the `Server` header of that refusal.
+    """
+    manager = http_pb2.HttpConnectionManager(
+        stat_prefix="mesh_gateway_checks",
+        codec_type="HTTP1",
+        server_name=text,
+        route_config={"name": "none"},
+        http_filters=[{"name": "envoy.filters.http.router", "typed_config": pack(Router())}],
+    )
+    return listeners.network_filter("http_connection_manager", manager)
+
+
+def mark_detours(cluster: Cluster) -> None:
+    """Sends a PROXY header to the endpoints that are relays."""
+    plain = {"name": "envoy.transport_sockets.raw_buffer", "typed_config": pack(RawBuffer())}
+    marked = ProxyProtocolUpstreamTransport(config={"version": "V2"}, transport_socket=plain)
+    socket = {
+        "name": "envoy.transport_sockets.upstream_proxy_protocol",
+        "typed_config": pack(marked),
+    }
+    cluster.transport_socket_matches.add(name="relay", transport_socket=socket).match.update(
+        RELAY_MATCH
+    )
+
+
+def transit_chain() -> bytes:
+    """Returns the filter chain by which a relay's own listener passes marked streams on."""
+    proxy = listeners.tcp_filter(f"mesh_gateway.{TRANSIT}", TRANSIT, attempts=1)
+    return encode(
+        FilterChain(
+            name=TRANSIT, filter_chain_match={"transport_protocol": "raw_buffer"}, filters=[proxy]
+        )
+    )
+
+
+def transit_listener(binds: Sequence[Bind], chains: Iterable[bytes]) -> Part:
+    """Yields the listener behind `transit_chain`, and its cluster.
+
+    The socket is abstract, so it needs no writable directory. Its name is as unique as the gateway's address.
+    """
+    path = f"@proconsul-{TRANSIT}-{min(binds).host}:{min(binds).port}"
+    listener = listeners.inspecting_listener(Bind(TRANSIT, "", 0, path), chains)
+    listener.ClearField("socket_options")  # they are for TCP
+    listener.stat_prefix = f"mesh_gateway.{TRANSIT}"
+    header = ListenerFilter(
+        name="envoy.filters.listener.proxy_protocol", typed_config=pack(ProxyProtocol())
+    )
+    listener.listener_filters.insert(0, header)
+    yield clusters.socket_cluster(TRANSIT, path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp")
+    yield XdsResource.of(listener.name, listener)
+
+
+def renew_connections(cluster: Cluster) -> None:
+    """Limits the age of a sidecar's pooled connections, so that its calls return from a detour."""
+    packed = cluster.typed_extension_protocol_options[HttpProtocolOptions.DESCRIPTOR.full_name]
+    options = HttpProtocolOptions.FromString(packed.value)
+    if not options.HasField("explicit_http_config"):
+        options.explicit_http_config.http_protocol_options.SetInParent()
+    options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(POOLED_S_MAX))
+    packed.CopyFrom(pack(options))

@@ -1,0 +1,159 @@
+"""Real gateways of three datacenters, each with its own opinion about the relays (ADR 45)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+
+from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.federation.topology import Topology
+from proconsul.federation.transport.routes import next_hop
+from proconsul.mesh.envoy import relays
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.mesh_gateway import (
+    LocalServer,
+    LocalService,
+    MeshGatewaySnapshot,
+    RemoteDatacenter,
+    mesh_gateway_resources,
+)
+from proconsul.testing.ports import free_port
+from tests.interop.envoy_support import (
+    Client,
+    EnvoyProcess,
+    HandSource,
+    connect,
+    connect_when_ready,
+    control_plane,
+    running_envoy,
+    tls_echo,
+)
+from tests.interop.test_envoy_gateway import TRUST
+
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(120)]
+NAMES = ("s.server.c.consul", f"web.default.c.internal.{TRUST}")
+EVERYBODY = Topology(1, ("a", "b"))
+
+
+class Triangle:
+    """The datacenters a, b and c. Only c has a server and a service."""
+
+    def __init__(self, folder: Path) -> None:
+        self.source, self.backend = HandSource(), tls_echo("c", list(NAMES), folder)
+        self.addresses = {name: ("127.0.0.1", free_port()) for name in ("a", "b", "c", "nowhere")}
+        self.envoys: dict[str, EnvoyProcess] = {}
+
+    def configure(self, name: str, topology: Topology, c_at: str = "c") -> None:
+        """`c_at` is whose address this gateway has for c."""
+        others, backend = [], ClusterEndpoint("127.0.0.1", self.backend.port)
+        for other in sorted({*"abc"} - {name}):
+            gateways = (ClusterEndpoint(*self.addresses[c_at if other == "c" else other]),)
+            hops = topology.next_hops(name, other) if topology.relays else ()
+            others.append(
+                RemoteDatacenter(other, gateways, gateways, hops, name in topology.relays)
+            )
+        snapshot = MeshGatewaySnapshot(
+            name, "consul", TRUST, (Bind("default", *self.addresses[name]),), tuple(others),
+            (LocalServer("s", backend),), (LocalService("web", (backend,)),), True, banner=Banner.READY,
+        )  # fmt: skip
+        self.source.set(name, mesh_gateway_resources(snapshot, Assembly()))
+
+    async def takes(self, hop: str, source: str = "a") -> None:
+        """Waits until a gateway's route to c is through `hop`."""
+        clock = asyncio.get_running_loop().time
+        while await next_hop(self.addresses[source], "c", "consul", EVERYBODY, clock() + 30) != hop:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+    async def calls(self) -> list[Client]:
+        context = self.backend.client_context
+        return [await connect_when_ready(self.addresses["a"], context, name) for name in NAMES]
+
+    async def dials(self) -> int:
+        """Returns how often the gateways of a and b have dialled for the service, checks included."""
+        stats = [
+            await self.envoys[name].admin_get("/stats?filter=upstream_cx_total") for name in "ab"
+        ]
+        return sum(map(int, re.findall(r"[.~]c\.internal\S+: (\d+)", "".join(stats))))
+
+
+@pytest.fixture
+async def triangle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Triangle]:
+    monkeypatch.setattr(relays, "CHECK_INTERVAL_S", 0.2)
+    world = Triangle(tmp_path)
+    async with AsyncExitStack() as stack:
+        await world.backend.start("127.0.0.1")
+        stack.push_async_callback(world.backend.stop)
+        plane = await control_plane(world.source)
+        stack.push_async_callback(plane.stop)
+        for name in "abc":
+            world.configure(name, Topology())
+            world.envoys[name] = await stack.enter_async_context(
+                running_envoy(name, plane.ports[0], tmp_path)
+            )
+        yield world
+        assert plane.shared.refusals == 0
+
+
+async def test_connections_outlast_the_setting_and_the_return_from_a_detour(
+    triangle: Triangle,
+) -> None:
+    clients, hub = await triangle.calls(), Topology(1, ("b",))
+    triangle.configure("b", hub)
+    triangle.configure("a", hub, c_at="nowhere")
+    await triangle.takes("b")
+    clients += await triangle.calls()
+    triangle.configure("a", hub)
+    await triangle.takes("c")
+    for client in clients:
+        assert await client.request("hello") == "c:hello"
+        await client.close()
+
+
+async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated(
+    triangle: Triangle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of a and b is a relay, and believes that it reaches the dead c only through the other."""
+    for client in await triangle.calls():  # so that the first checks pass
+        await client.close()
+    for name in "ab":
+        triangle.configure(name, EVERYBODY)
+        await triangle.takes("c", name)
+    monkeypatch.setattr(relays, "CHECK_INTERVAL_S", 3600)
+    monkeypatch.setattr(
+        Topology, "next_hops", lambda _, source, to: (*{"a", "b"} - {source, to}, to)
+    )
+    for name, other in itertools.permutations("ab"):
+        triangle.configure(name, EVERYBODY)
+        await triangle.takes(other, name)
+    triangle.envoys["c"].process.kill()
+    triangle.envoys["c"].process.wait()
+    before, context = await triangle.dials(), triangle.backend.client_context
+    calls = [connect(triangle.addresses[name], context, NAMES[1]) for name in "ab" * 10]
+    assert all(
+        isinstance(end, OSError) for end in await asyncio.gather(*calls, return_exceptions=True)
+    )
+    assert 20 <= await triangle.dials() - before <= 20 * 6
+
+
+@pytest.mark.parametrize(
+    ("belief", "c_at"), [(Topology(2, ("a",), ("b",)), "c"), (Topology(1, ("b",)), "a")]
+)
+async def test_no_route_leads_through_a_gateway_that_would_send_it_back(
+    triangle: Triangle, belief: Topology, c_at: str
+) -> None:
+    triangle.configure("a", Topology(1, ("b",), ("a",)))
+    triangle.configure("b", Topology(1, ("b",)))
+    await triangle.takes("b")
+    triangle.configure("b", belief, c_at)
+    await triangle.takes("")
+    with pytest.raises(OSError):  # noqa: PT011 - a reset or an end of the stream
+        await connect(triangle.addresses["a"], triangle.backend.client_context, NAMES[1])
+    assert await triangle.dials() < 1000
