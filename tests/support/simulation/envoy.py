@@ -1,6 +1,6 @@
 """A model of Envoy that obeys the real xDS resources of its agent.
 
-It has TCP listeners, filter chains by SNI and ALPN, clusters with retries, real mutual TLS, and RBAC. It
+It has TCP listeners, filter chains by SNI and ALPN, retries, health checks, real mutual TLS, and RBAC. It
 takes resources from the function behind the xDS server, with its token, instead of through gRPC. Like
 Envoy, it keeps them while the agent is away or refuses it. It fails on a filter that it does not know.
 """
@@ -17,21 +17,25 @@ from contextlib import aclosing, suppress
 from functools import lru_cache, partial
 from typing import Any
 
-from envoy.config.core.v3.health_check_pb2 import UNHEALTHY
-from google.protobuf import symbol_database
-
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET, ResourceSet
 from proconsul.net import tcp, trust
 from proconsul.net.buffer import StreamError
 from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
+from tests.support.simulation import envoy_rules as rules
+from tests.support.simulation.envoy_checks import CheckedCluster
 from tests.support.simulation.kernel import current
+from tests.support.simulation.network import Trail
 
 log = logging.getLogger("proconsul.simulation.envoy")
 
 RECONNECT_S, HANDSHAKE_S = 1.0, 10.0
-_SNI, _ALPN = 0, 16
+MARK = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"
+"""A PROXY header without addresses."""
+_NOT_TLS = "raw_buffer", "", ()
+HOPS_MAX = 12
+"""It ends a loop, which Envoy's circuit breakers would do much later."""
 
 
 class Envoy:
@@ -45,6 +49,8 @@ class Envoy:
         self._listeners: dict[Address, Any] = {}
         self._ports: dict[Address, Any] = {}
         self._picks = Counter[str]()
+        self._checked: dict[str, CheckedCluster] = {}
+        self._filters = lru_cache(256)(self._select)
         self._process.program = self
 
     async def run(self) -> None:
@@ -72,49 +78,89 @@ class Envoy:
     def _apply(self, resources: ResourceSet) -> None:
         self.resources, process = resources, self._process
         listeners = (self._get(LISTENER, name) for name in resources.of_type(LISTENER))
-        self._listeners = {_address(listener): listener for listener in listeners}
+        self._listeners = {rules.address(listener): listener for listener in listeners}
         for address in self._ports.keys() - self._listeners.keys():
             self._ports.pop(address).close()
         for address in self._listeners.keys() - self._ports.keys():
             with suppress(OSError):
                 factory = partial(tcp.TcpStream, lambda new: process.create_task(self._serve(new)))
                 self._ports[address] = process.host.listen(process, "tcp", address, factory)
+        self._filters.cache_clear()
+        clusters = (self._get(CLUSTER, name) for name in resources.of_type(CLUSTER))
+        checked = {cluster.name: cluster for cluster in clusters if cluster.health_checks}
+        for name in list(self._checked):
+            if self._checked[name].cluster != checked.get(name):
+                self._checked.pop(name).stop()
+        for name, cluster in checked.items():
+            if name not in self._checked:
+                self._checked[name] = CheckedCluster(process, cluster, self._ask)
+            self._checked[name].update(self._assignment(cluster))
+
+    def _assignment(self, cluster: Any) -> Any:
+        is_dynamic = cluster.type == cluster.EDS
+        return self._get(ENDPOINT, cluster.name) if is_dynamic else cluster.load_assignment
 
     def _get(self, type_url: str, name: str) -> Any:
         if (resource := self.resources.of_type(type_url).get(name)) is None:
             raise StreamError(f"no {type_url.rpartition('.')[2]} {name}")
-        return _decode(type_url, resource.body)
+        return rules.decode(type_url, resource.body)
+
+    def _select(self, address: Address, *hello: Any) -> tuple[Any, dict[str, Any]]:
+        """Returns the chain for a transport, a server name and protocols, and its filters by name."""
+        chain = rules.select_chain(self._listeners[address], *hello)
+        return chain, {
+            entry.name.rpartition(".")[2]: rules.settings(entry) for entry in chain.filters
+        }
 
     async def _serve(self, stream: Any) -> None:
         try:
-            listener = self._listeners.get(stream.local_address)
+            listener = self._listeners.get(address := stream.local_address)
             if listener is None or await stream.peek() is None:
                 stream.abort()
                 return
-            name, protocols = await _inspect(stream) if listener.listener_filters else ("", [])
-            chain, caller = _select_chain(listener, name, protocols), ""
+            trail, caller = stream.transport.trail, ""
+            is_transit = rules.expects_mark(listener)
+            if is_transit and await stream.read_exactly(len(MARK)) != MARK:
+                raise StreamError("no PROXY header")
+            hello = await _inspect(stream) if listener.listener_filters else _NOT_TLS
+            if address not in self._listeners:
+                raise StreamError("the listener is gone")
+            chain, filters = self._filters(address, *hello)
             if chain.HasField("transport_socket"):
                 stream, caller = await self._secure(stream, chain.transport_socket, accepts=True)
-            await self._filter(stream, chain, name, caller)
+            if self._process is self._process.host.running.get("gateway"):
+                trail = self._extend(trail, hello[1], is_transit)
+            await self._filter(stream, filters, hello[1], caller, trail)
         except (ProconsulError, TimeoutError) as error:
             log.info("%s closes a connection: %s", self._id, error)
             stream.abort()
 
-    async def _filter(self, stream: Any, chain: Any, server_name: str, caller: str) -> None:
+    def _extend(self, trail: Trail, name: str, is_transit: bool) -> Trail:
+        """Records that a stream has arrived at a listener of this gateway."""
+        host = self._process.host
+        gateways = trail.gateways if is_transit else (*trail.gateways, host)
+        trail = Trail(trail.origin, name or trail.name, gateways, trail.transits + is_transit)
+        host.network.trails[trail] = self._process.time()
+        if len(gateways) > HOPS_MAX:
+            raise StreamError("a loop")
+        return trail
+
+    async def _filter(
+        self, stream: Any, filters: dict[str, Any], server_name: str, caller: str, trail: Trail
+    ) -> None:
         cluster = ""
-        for entry in chain.filters:
-            settings = _settings(entry)
-            match entry.name.removeprefix("envoy.filters.network."):
+        for kind, settings in filters.items():
+            match kind:
                 case "sni_cluster":
                     cluster = server_name
                 case "rbac":
-                    if not _allows(settings.rules, caller):
+                    if not rules.allows(settings.rules, caller):
                         raise StreamError(f"RBAC denies {caller}")
-                case "direct_response":
-                    stream.write_nowait(settings.response.inline_string.encode())
+                case "direct_response" | "http_connection_manager":
+                    stream.write_nowait(rules.response(filters))
                     break
                 case "tcp_proxy":
-                    upstream = await self._connect(cluster or settings.cluster, settings)
+                    upstream = await self._connect(cluster or settings.cluster, settings, trail)
                     stream.attach(_Relay(upstream))
                     upstream.attach(_Relay(stream))
                     return
@@ -124,19 +170,64 @@ class Envoy:
                     raise NotImplementedError(f"the model of Envoy has no filter {unknown}")
         await stream.aclose()
 
-    async def _connect(self, name: str, proxy: Any) -> Any:
-        cluster, problem = self._get(CLUSTER, name), "no endpoints"
-        if cluster.HasField(
-            "cluster_type"
-        ):  # an aggregate, whose first member is the best healthy one
-            return await self._connect(_settings(cluster.cluster_type).clusters[0], proxy)
-        is_dynamic = cluster.type == cluster.EDS
-        addresses = _usable(self._get(ENDPOINT, name) if is_dynamic else cluster.load_assignment)
+    def _ask(self, address: Address, marks: int, name: str, trail: Trail) -> bytes | None:
+        """Returns the response to a ClientHello behind so many PROXY headers, or None if it is lost.
+
+        This follows the network and each Envoy's resources without sending packets, because checks would
+        otherwise take most of the CPU time.
+        """
+        host = self._process.host
+        if (target := host.network.route(host, address)) is None:
+            return None
+        port = target.port_at("tcp", address)
+        if isinstance(envoy := port and getattr(port.process, "program", None), Envoy):
+            with suppress(StreamError):
+                return envoy._respond(port.getsockname(), marks, name, trail)
+        return b""
+
+    def _respond(self, address: Address, marks: int, name: str, trail: Trail) -> bytes | None:
+        is_transit = rules.expects_mark(self._listeners[address])
+        if (marks := marks - is_transit) < 0:
+            return b""
+        trail = self._extend(trail, name, is_transit)
+        _, filters = self._filters(address, *(_NOT_TLS if marks else ("tls", name, ())))
+        if "tcp_proxy" not in filters:
+            return rules.response(filters)
+        cluster = name if "sni_cluster" in filters else filters["tcp_proxy"].cluster
+        self._picks[cluster] += 1
+        address, is_marked = self._pick(cluster, self._picks[cluster])
+        return self._ask(address, marks + is_marked, name, trail)
+
+    def _pick(self, name: str, turn: int) -> tuple[Address, bool]:
+        """Returns an endpoint of a cluster, and whether it gets a PROXY header."""
+        if checked := self._checked.get(name):
+            endpoints = checked.usable()
+        else:
+            endpoints = [
+                (at, False) for at in rules.usable(self._assignment(self._get(CLUSTER, name)))
+            ]
+        if not endpoints:
+            raise StreamError(f"{name}: no endpoints")
+        return endpoints[turn % len(endpoints)]
+
+    async def _connect(self, name: str, proxy: Any, trail: Trail) -> Any:
+        cluster, problem = self._get(CLUSTER, name), ""
+        # The first member of an aggregate is the best healthy one.
+        if cluster.HasField("cluster_type"):
+            return await self._connect(
+                rules.settings(cluster.cluster_type).clusters[0], proxy, trail
+            )
         self._picks[name] = first = self._picks[name] + 1
-        for attempt in range((proxy.max_connect_attempts.value or 1) if addresses else 0):
+        for attempt in range(proxy.max_connect_attempts.value or 1):
             deadline = self._process.time() + cluster.connect_timeout.ToMilliseconds() / 1000
+            address, is_marked = self._pick(name, first + attempt)
             try:
-                stream = await tcp.connect(addresses[(first + attempt) % len(addresses)], deadline)
+                stream = await tcp.connect(address, deadline)
+                stream.transport.peer.trail = trail
+                if checked := self._checked.get(name):
+                    checked.track(address, stream)
+                if is_marked:
+                    stream.write_nowait(MARK)
                 if cluster.HasField("transport_socket"):
                     stream, _ = await self._secure(stream, cluster.transport_socket, accepts=False)
                 return stream
@@ -147,7 +238,7 @@ class Envoy:
 
     async def _secure(self, stream: Any, socket: Any, *, accepts: bool) -> tuple[Any, str]:
         """Returns the stream with TLS, and the peer's SPIFFE ID."""
-        settings = _settings(socket)
+        settings = rules.settings(socket)
         common, deadline = settings.common_tls_context, self._process.time() + HANDSHAKE_S
         validation = common.combined_validation_context
         roots = self._get(SECRET, validation.validation_context_sds_secret_config.name)
@@ -162,7 +253,7 @@ class Envoy:
             )
         peer = dict(stream._ssl.getpeercert()["subjectAltName"]).get("URI", "")
         names = validation.default_validation_context.match_typed_subject_alt_names
-        if names and not any(_matches(name.matcher, peer) for name in names):
+        if names and not any(rules.matches(name.matcher, peer) for name in names):
             stream.abort()
             raise StreamError(f"the certificate of {peer} is not accepted")
         return stream, peer
@@ -187,19 +278,6 @@ class _Relay:
         self._target.abort()
 
 
-@lru_cache(1024)
-def _decode(type_url: str, body: bytes) -> Any:
-    return symbol_database.Default().GetSymbol(type_url.rpartition("/")[2]).FromString(body)
-
-
-def _settings(extension: Any) -> Any:
-    return _decode(extension.typed_config.type_url, extension.typed_config.value)
-
-
-def _address(owner: Any) -> Address:
-    return owner.address.socket_address.address, owner.address.socket_address.port_value
-
-
 @lru_cache(64)
 def _context(accepts: bool, roots: str, chain: str, key: str) -> ssl.SSLContext:
     if accepts:
@@ -211,75 +289,8 @@ def _context(accepts: bool, roots: str, chain: str, key: str) -> ssl.SSLContext:
     return context
 
 
-def _usable(assignment: Any) -> list[Address]:
-    """Returns the healthy endpoints of the first priority that has some, or else all (panic mode)."""
-    groups = [group.lb_endpoints for group in assignment.endpoints]
-    healthy = ([row for row in group if row.health_status != UNHEALTHY] for group in groups)
-    chosen = next(filter(None, healthy), [row for group in groups for row in group])
-    return [_address(row.endpoint) for row in chosen]
-
-
-async def _inspect(stream: tcp.TcpStream) -> tuple[str, list[str]]:
-    """Returns the server name and the protocols of a ClientHello (RFC 8446, 4.1.2)."""
-    if (header := await stream.peek_bytes(5))[0] != 0x16:
-        return "", []
-    rest = (await stream.peek_bytes(5 + int.from_bytes(header[3:])))[43:]
-    for width in (1, 2, 1):  # the session, the ciphers and the compression methods
-        _, rest = _vector(rest, width)
-    rest, extensions, protocols = rest[2:], {_SNI: b"", _ALPN: b""}, []
-    while rest:
-        kind = int.from_bytes(rest[:2])
-        extensions[kind], rest = _vector(rest[2:], 2)
-    rest = extensions[_ALPN][2:]
-    while rest:
-        protocol, rest = _vector(rest, 1)
-        protocols.append(protocol.decode())
-    return extensions[_SNI][5:].decode().lower(), protocols
-
-
-def _vector(data: bytes, width: int) -> tuple[bytes, bytes]:
-    end = width + int.from_bytes(data[:width])
-    return data[width:end], data[end:]
-
-
-def _select_chain(listener: Any, name: str, protocols: list[str]) -> Any:
-    """The most specific server name decides first, and then the protocol."""
-    wildcards = [f"*{name[at:]}" for at, character in enumerate(name) if character == "."]
-    chains = list(listener.filter_chains)
-    for field, values in (
-        ("server_names", [name, *wildcards]),
-        ("application_protocols", protocols),
-    ):
-        listed = [(chain, getattr(chain.filter_chain_match, field) or [None]) for chain in chains]
-        fitting = ([chain for chain, own in listed if value in own] for value in (*values, None))
-        chains = next(filter(None, fitting), [])
-    return chains[0] if chains else listener.default_filter_chain
-
-
-def _allows(rules: Any, caller: str) -> bool:
-    principals = (entry for policy in rules.policies.values() for entry in policy.principals)
-    return any(_is_principal(entry, caller) for entry in principals) == (
-        rules.action == rules.ALLOW
-    )
-
-
-def _is_principal(principal: Any, caller: str) -> bool:
-    match principal.WhichOneof("identifier"):
-        case "and_ids":
-            return all(_is_principal(part, caller) for part in principal.and_ids.ids)
-        case "not_id":
-            return not _is_principal(principal.not_id, caller)
-        case "authenticated":
-            return _matches(principal.authenticated.principal_name, caller)
-        case unknown:
-            raise NotImplementedError(f"the model of Envoy has no principal {unknown}")
-
-
-def _matches(matcher: Any, text: str) -> bool:
-    pattern = {
-        "exact": re.escape(matcher.exact),
-        "prefix": f"{re.escape(matcher.prefix)}.*",
-        "suffix": f".*{re.escape(matcher.suffix)}",
-        "safe_regex": matcher.safe_regex.regex,
-    }[matcher.WhichOneof("match_pattern")]
-    return re.fullmatch(pattern, text, re.IGNORECASE if matcher.ignore_case else 0) is not None
+async def _inspect(stream: tcp.TcpStream) -> tuple[str, str, tuple[str, ...]]:
+    """Returns the transport, the server name and the protocols."""
+    if not (header := await stream.peek_bytes(5)).startswith(b"\x16"):
+        return _NOT_TLS
+    return "tls", *rules.parse_hello(await stream.peek_bytes(5 + int.from_bytes(header[3:])))

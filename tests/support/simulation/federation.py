@@ -21,7 +21,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import count, product
+from itertools import count, permutations, product
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -62,7 +62,12 @@ class Federation:
         """The management token."""
         self.primary = ""
         self.open_to_servers: set[str] = set()
-        """The datacenters whose gateways admit foreign servers: all that were ever made the primary."""
+        """The datacenters whose gateways admit foreign servers: all that were ever the primary or a relay."""
+        self.relays: set[str] = set()
+        self.spokes: set[str] = set()
+        """Their firewalls let only `relays` through, in both directions."""
+        self.broken_links: set[tuple[str, str]] = set()
+        """No machine of the first datacenter can dial the second one."""
         self.lan_ports = set(LAN_PORTS)
         self._serials = count(1)
 
@@ -120,9 +125,21 @@ class Federation:
         """Has the rules of "The firewall" in docs/how-to/federation.md."""
         if source.datacenter == target.datacenter:
             return address[1] in self.lan_ports
+        if not self.has_link(source.datacenter, target.datacenter):
+            return False
         return address == (target.public_address, 8443) and (
             source.is_gateway or (source.is_server and target.datacenter in self.open_to_servers)
         )
+
+    def has_link(self, source: str, target: str) -> bool:
+        """Returns True unless the link is broken, or closed as in docs/how-to/relays.md."""
+        pair = source, target
+        is_open = self.spokes.isdisjoint(pair) or not self.relays.isdisjoint(pair)
+        return is_open and pair not in self.broken_links
+
+    def cut_link(self, source: str, target: str, *, both: bool = True) -> None:
+        """Silently drops the connections that one datacenter dials to another, by default both ways."""
+        self.broken_links |= {(source, target), (target, source)} if both else {(source, target)}
 
     def cut(self, sources: Iterable[Machine], targets: Iterable[Machine]) -> None:
         """Keeps `sources` from reaching `targets`. Connections that the targets dial still work."""
@@ -130,6 +147,7 @@ class Federation:
 
     def heal(self) -> None:
         self.network.cuts.clear()
+        self.broken_links.clear()
 
     # -- procedures
 
@@ -145,6 +163,25 @@ class Federation:
         if datacenter != self.primary:
             self.until(machines[0].status)
         return machines
+
+    def set_relays(self, *relays: str) -> str:
+        """Opens the firewalls for these relays, and names them. Those of former relays stay open."""
+        self.relays.update(relays)
+        self.open_to_servers.update(relays)
+        return self.server().run(f"federation relays {' '.join(relays) or '-none'}")
+
+    def add_spoke(self, datacenter: str, **roles: str) -> list[Machine]:
+        """Invites a datacenter whose firewall lets only the relays through, and waits until all reach it."""
+        self.spokes.add(datacenter)
+        machines = [self.add(datacenter, name, role) for name, role in roles.items()]
+        self.until(lambda: self.has_all_voters(datacenter))
+        self.until(self.is_connected)
+        return machines
+
+    def is_connected(self) -> bool:
+        """Returns True if each datacenter can write to every other. Raises `AssertionError` otherwise."""
+        names = sorted({machine.datacenter for machine in self.machines.values()})
+        return all(self.server(a).put(f"/v1/kv/probe?dc={b}") for a, b in permutations(names, 2))
 
     def has_all_voters(self, datacenter: str) -> bool:
         peers = self.server(datacenter).get("/v1/operator/raft/configuration")["Servers"]
@@ -172,6 +209,7 @@ class Federation:
 
     def invite(self, datacenter: str, options: str = "") -> str:
         """Returns the line of a new invitation."""
+        options += " -spoke" * (datacenter in self.spokes - self.relays)
         result = self.server().try_run(f"federation invite {options} {datacenter}")
         has_state = any((server.data / "raft").exists() for server in self.servers(datacenter))
         if "add -servers 1" in result.output and not has_state:

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import copy_context
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
 from proconsul.net.tcp import KEEPALIVE_IDLE_S, UNACKED_S_MAX
 from proconsul.util.address import Address, is_ip
@@ -30,6 +30,16 @@ def os_error(code: int) -> OSError:
     return OSError(code, os.strerror(code))
 
 
+class Trail(NamedTuple):
+    """The mesh gateways that a stream with this server name has reached so far."""
+
+    origin: Host
+    name: str = ""
+    gateways: tuple[Host, ...] = ()
+    transits: int = 0
+    """How many of them took it into their transit listener."""
+
+
 class Network:
     """The hosts, and the rules by which they reach each other."""
 
@@ -41,6 +51,8 @@ class Network:
         """By private and by public IP address."""
         self.cuts: set[tuple[Host, Host]] = set()
         """Datagrams from the first to the second host are lost, and connections that it dials stall."""
+        self.trails: dict[Trail, float] = {}
+        """When each was last seen, by the kernel's clock."""
         self.wire = Process(Host(self, "network", "", ""))
         """Runs the timers that outlive a sender."""
 
@@ -154,6 +166,8 @@ class Connection(asyncio.Transport):
         super().__init__({"sockname": local, "peername": remote})
         self.process, self.context, self._path = process, copy_context(), path
         self.peer: Connection
+        self.trail = Trail(path[0])
+        """At the accepting end. A proxy replaces it by that of the stream that it forwards."""
         self.protocol: Any = None
         self._network, self._delay_s = process.host.network, path[0].delay_s(path[2])
         self._unsent: list[Any] = []

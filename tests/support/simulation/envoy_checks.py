@@ -1,0 +1,123 @@
+"""Envoy's active TCP health checks, with the intervals and thresholds of a cluster's resource."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from envoy.config.core.v3.health_check_pb2 import UNHEALTHY
+
+from proconsul.util.address import Address
+from tests.support.simulation import envoy_rules as rules
+from tests.support.simulation.kernel import Process
+from tests.support.simulation.network import WAN_DELAY_S, Trail
+
+log = logging.getLogger("proconsul.simulation.envoy")
+
+
+@dataclass
+class _Endpoint:
+    address: Address
+    priority: int = 0
+    is_marked: bool = False
+    is_listed: bool = True
+    is_listed_healthy: bool = True
+    passes: bool | None = None
+    """None until the first check, which decides alone."""
+    streak: int = 0
+    """The number of results in a row that contradict `passes`."""
+    streams: dict[Any, None] = field(default_factory=dict)
+
+
+class CheckedCluster:
+    """`ask(address, marks, name, trail)` returns the response to a check, or None if it is lost."""
+
+    def __init__(self, process: Process, cluster: Any, ask: Callable[..., bytes | None]) -> None:
+        self.cluster, self._process, self._ask = cluster, process, ask
+        (check,), balancing = cluster.health_checks, cluster.common_lb_config
+        if (
+            not balancing.HasField("healthy_panic_threshold")
+            or balancing.healthy_panic_threshold.value
+        ):
+            raise NotImplementedError("the model of Envoy has no panic mode with checks")
+        self._name, _ = rules.parse_hello(bytes.fromhex(check.tcp_health_check.send.text))
+        (self._expected,) = (bytes.fromhex(part.text) for part in check.tcp_health_check.receive)
+        self._thresholds = check.unhealthy_threshold.value, check.healthy_threshold.value
+        durations = (
+            check.timeout,
+            check.interval,
+            check.unhealthy_edge_interval,
+            check.healthy_edge_interval,
+        )
+        self._timeout_s, self._interval_s, *self._edges_s = (
+            duration.ToMilliseconds() / 1000 for duration in durations
+        )
+        self._trail = Trail(process.host, self._name, (process.host,))
+        self._endpoints: dict[Address, _Endpoint] = {}
+
+    def update(self, assignment: Any) -> None:
+        """By default, Envoy keeps using an endpoint that is no longer listed until its checks fail."""
+        for endpoint in self._endpoints.values():
+            endpoint.is_listed = False
+        for group in assignment.endpoints:
+            for row in group.lb_endpoints:
+                if (address := rules.address(row.endpoint)) not in self._endpoints:
+                    self._endpoints[address] = _Endpoint(address)
+                    self._process.call_soon(self._check, self._endpoints[address])
+                endpoint = self._endpoints[address]
+                endpoint.priority, endpoint.is_marked = (
+                    group.priority,
+                    rules.gets_mark(self.cluster, row),
+                )
+                endpoint.is_listed, endpoint.is_listed_healthy = (
+                    True,
+                    row.health_status != UNHEALTHY,
+                )
+        self._prune()
+
+    def _prune(self) -> None:
+        lingers = not self.cluster.ignore_health_on_host_removal
+        self._endpoints = {
+            at: row
+            for at, row in self._endpoints.items()
+            if row.is_listed or (lingers and row.passes)
+        }
+
+    def stop(self) -> None:
+        self._endpoints.clear()
+
+    def usable(self) -> list[tuple[Address, bool]]:
+        """Returns the healthy endpoints of the first priority that has some, and whether each gets a mark."""
+        healthy = [row for row in self._endpoints.values() if row.passes and row.is_listed_healthy]
+        first = min((row.priority for row in healthy), default=0)
+        return [(row.address, row.is_marked) for row in healthy if row.priority == first]
+
+    def track(self, address: Address, stream: Any) -> None:
+        """Notes a connection, so that failed checks can close it."""
+        endpoint = self._endpoints.get(address)
+        if endpoint and self.cluster.close_connections_on_host_health_failure:
+            endpoint.streams[stream] = None
+            stream.on_lost = lambda: endpoint.streams.pop(stream)
+
+    def _check(self, endpoint: _Endpoint) -> None:
+        response = self._ask(endpoint.address, endpoint.is_marked, self._name, self._trail)
+        passes = self._expected in (response or b"")
+        taken_s = self._timeout_s if response is None else 4 * WAN_DELAY_S
+        if passes and endpoint.passes is None:  # It stands in for the warming of a new cluster.
+            taken_s = 0
+        self._process.call_later(taken_s, self._record, endpoint, passes)
+
+    def _record(self, endpoint: _Endpoint, passes: bool) -> None:
+        if self._endpoints.get(endpoint.address) is not endpoint:
+            return
+        endpoint.streak = 0 if passes == endpoint.passes else endpoint.streak + 1
+        if endpoint.passes is None or endpoint.streak >= self._thresholds[passes]:
+            log.info("%s at %s: passes=%s", self.cluster.name, endpoint.address[0], passes)
+            endpoint.passes, endpoint.streak = passes, 0
+            for stream in () if passes else list(endpoint.streams):
+                stream.abort()
+            self._prune()
+        pause_s = self._edges_s[passes] if endpoint.streak else self._interval_s
+        self._process.call_later(pause_s, self._check, endpoint)
