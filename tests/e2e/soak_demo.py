@@ -12,6 +12,7 @@ import pytest
 from proconsul.testing import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
+DETOUR = "gateway of dc2 -> gateway of dc1 -> gateway of dc3"
 
 
 def test_the_larger_demo_of_the_readme_is_proved(tmp_path: Path) -> None:
@@ -23,3 +24,13 @@ def test_the_larger_demo_of_the_readme_is_proved(tmp_path: Path) -> None:
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Proved" in done.stdout
+    assert "is cut" in done.stdout
+    assert DETOUR in done.stdout
+
+
+def test_without_namespaces_a_spoke_shows_the_detour() -> None:
+    peers.envoy()
+    argv = [sys.executable, "-m", "proconsul", "dev", "-once", "-loopback", "-datacenters=3"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert DETOUR in done.stdout

@@ -18,7 +18,9 @@ from proconsul.cli.command import command
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters.detour_proof import CUT, detour_steps
 from proconsul.testing.datacenters.loopback import LoopbackNetwork
+from proconsul.testing.datacenters.mesh import Mesh
 from proconsul.testing.datacenters.mesh_proof import mesh_steps
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.network import Network
@@ -127,12 +129,8 @@ class _Demo:
             for host in world.gateways():
                 world.start_envoy(host)
             self._done(f"{len(world.gateways())} Envoys started")
-            for step in steps(world):
+            for step in _all_steps(world):
                 self._prove(step)
-            # Consul 1.8 cannot configure today's Envoy
-            if len(world.spec.datacenters) > 1 and not world.programs.consul:
-                for step in mesh_steps(world):
-                    self._prove(step)
         except (WorldError, OSError) as error:
             self._fail(world, error)
             return 1
@@ -196,6 +194,20 @@ class _Demo:
             raise KeyboardInterrupt from None
 
 
+def _all_steps(world: World) -> Iterator[Step]:
+    yield from steps(world)
+    mesh = Mesh(world)
+    # Consul 1.8 cannot configure today's Envoy
+    if len(world.spec.datacenters) > 1 and not world.programs.consul:
+        yield from mesh_steps(mesh)
+    if _has_relay(world):
+        yield from detour_steps(mesh)
+
+
+def _has_relay(world: World) -> bool:
+    return len(world.spec.datacenters) > 2 and not world.programs.consul
+
+
 @contextlib.contextmanager
 def _signals_end_it() -> Iterator[None]:
     """Makes SIGTERM and SIGHUP end the world like Ctrl-C."""
@@ -255,6 +267,9 @@ def _invitation(world: World) -> str:
     if world.gateways():
         envoy = world.envoy(world.gateways()[-1])
         lines.append(f"    kill -9 {envoy.pid}    # the gateway of {there}; what is seen then?")
+    if _has_relay(world) and isinstance(world.network, NetnsNetwork):
+        repair = shlex.join(world.network.cut_link_command(*CUT, on=False))
+        lines.append(f"    {repair}    # repairs the link, which is still cut")
     lines.append(f"    tail -f {world.directory}/*/*.log")
     if not world.programs.consul:
         lines += ["The console, which needs no token here:", f"    {world.url(first)}/ui/"]

@@ -8,12 +8,11 @@ from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.datacenters.proof import Step
 from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.datacenters.world import World
 
 
-def mesh_steps(world: World) -> Iterator[Step]:
+def mesh_steps(mesh: Mesh) -> Iterator[Step]:
     """Starts services in `dc1` and `dc2`, and yields the steps. Each depends on the ones before it."""
-    story = _Story(world)
+    story = _Story(mesh)
     yield Step("web in dc1 calls api in dc2, through its sidecar and the gateways", story.call)
     yield Step("an intention denies it, and the call fails", story.deny)
     yield Step("the intention is removed, and the call works again", story.allow)
@@ -23,9 +22,9 @@ def mesh_steps(world: World) -> Iterator[Step]:
 class _Story:
     """`web` prefers the instance of `api` in the other datacenter."""
 
-    def __init__(self, world: World) -> None:
-        self._world, self._mesh = world, Mesh(world)
-        here, there = world.gateways("dc1")[0], world.gateways("dc2")[0]
+    def __init__(self, mesh: Mesh) -> None:
+        self._world, self._mesh = mesh.world, mesh
+        here, there = mesh.world.gateways("dc1")[0], mesh.world.gateways("dc2")[0]
         self._mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc1"]}})
         self._remote = self._mesh.service(there, "api", instance="api-in-dc2")
         self._local = self._mesh.service(here, "api", instance="api-in-dc1")

@@ -229,6 +229,17 @@ class NetnsNetwork:
         argv = ["iptables", "-I" if on else "-D", "FORWARD", "-j", "DROP"]
         netns.run(netns.command(self._prefix + "-wan", argv))
 
+    def cut_link(self, source: str, destination: str, *, on: bool) -> None:
+        """Drops the packets from one datacenter to another silently."""
+        netns.run(self.cut_link_command(source, destination, on=on))
+
+    def cut_link_command(self, source: str, destination: str, *, on: bool) -> list[str]:
+        """Returns the command that `cut_link` runs."""
+        hosts = [host for host in self._hosts.values() if host.datacenter.name == destination]
+        addresses = [_router_wan(hosts[0].dc_number), *(h.wan for h in hosts if h.is_gateway)]
+        rule = ["FORWARD", "-d", ",".join(addresses), "-j", "DROP"]
+        return netns.command(self._routers[source], ["iptables", "-I" if on else "-D", *rule])
+
     def shape_wan(self, link: WanLink) -> None:
         """Sets delay, loss and bandwidth between datacenters, also for open connections."""
         self._emulated_wan().shape(link)
