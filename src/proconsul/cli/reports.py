@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -90,3 +90,9 @@ def numbered(exposures: Iterable[Exposure]) -> Iterator[str]:
             f"{number}. {exposure.description}", LINE_CHARS, subsequent_indent="   "
         )
         yield from (f"     $ {command}" for command in exposure.commands)
+
+
+def topology_lines(relays: Sequence[str], spokes: Sequence[str]) -> Iterator[str]:
+    """Yields a line that names the relays and spokes, if there are any."""
+    if relays:
+        yield printable(f"Relays: {', '.join(relays)}; spokes: {', '.join(spokes) or 'none'}")

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.reports import decode_report, failing_part
+from proconsul.cli.reports import decode_report, failing_part, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -61,6 +61,7 @@ def render(report: FederationStatus) -> Iterator[str]:
     leader = "leader" if report.leader else "follower"
     yield f"Seen from {report.node} in {report.datacenter} ({role}, {leader})"
     yield f"Route: {report.route}"
+    yield from topology_lines(report.relays, report.spokes)
     if promotion := report.promotion:
         yield from _promotion(promotion)
     is_cut = any(row.primary and row.cause not in {"", "acl"} for row in report.datacenters)
@@ -86,7 +87,7 @@ def render(report: FederationStatus) -> Iterator[str]:
 
 def _places_of_faults(rows: Sequence[DatacenterRow]) -> dict[str, str]:
     """Returns the datacenter under which each fault is explained: one whose calls it stops, ours first."""
-    rows = sorted(rows, key=lambda row: not row.local)
+    rows = sorted(rows, key=lambda row: (not row.local, row.cause == "relay-unreachable"))
     failures = [(failure, row) for row in rows for failure in (row, *row.problems)]
     failures += ((gateway, row) for row in rows for gateway in row.gateways)
     return {failure.fault: row.datacenter for failure, row in reversed(failures) if failure.fault}
@@ -137,7 +138,7 @@ def _summary(row: DatacenterRow) -> list[str]:
     return [
         row.datacenter + (" (own)" if row.local else " (primary)" if row.primary else ""),
         "NO" if not row.reachable else "PARTLY" if row.problems else "yes",
-        _milliseconds(row.round_trip_ms),
+        _milliseconds(row.round_trip_ms) + (f" via {row.via}" if row.via else ""),
         row.leader or _DASH,
         f"{alive} alive, {failed} failed" if failed else f"{alive} alive",
         _gateways(row.gateways),
@@ -162,7 +163,10 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
     failures = [row, *row.problems, *findings, *row.warnings]
     lines: list[str] = []
     for failure in failures:
-        if other := elsewhere.get(failure.fault):
+        if failure.cause == "detour":
+            lines.append(f"  WARNING (detour): {failure.reason}")
+            lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
+        elif other := elsewhere.get(failure.fault):
             lines.append(f"  {failing_part(failure)} fails ({failure.cause}): see {other}")
         else:
             lines += _failure(failure, "  ")
@@ -216,6 +220,10 @@ def _failure(row: Probe, indent: str) -> Iterator[str]:
     if row.needed_name:
         yield f"{indent}needed name:   {row.needed_name}"
         yield f"{indent}offered names: {', '.join(row.offered_names) or 'none'}"
+    yield from _remedy(row, indent)
+
+
+def _remedy(row: Probe, indent: str) -> Iterator[str]:
     if row.remedy:
         yield f"{indent}what to do: {row.remedy}".replace(". If ", f".\n{indent}  If ")
 

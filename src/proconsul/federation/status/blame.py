@@ -15,6 +15,7 @@ GOSSIP_KEY, CLOCK = "gossip-key", "clock"
 """These two have no datacenter, because a difference does not show which side is wrong."""
 HEALTH = "health"
 """A finding that is not about a route. Its cause takes the place of the datacenter."""
+LINK = "link"
 DATACENTER = "datacenter"
 """The part is not known."""
 
@@ -52,6 +53,11 @@ _FIRST_GATEWAY = {
 }
 
 
+def link(*ends: str) -> str:
+    """Returns the fault of the network between two datacenters, which is the same in both directions."""
+    return f"{LINK}/{' and '.join(sorted(ends))}"
+
+
 def cuts_calls(fault: str) -> bool:
     """Returns False for a fault that stops only replication."""
     return not fault.startswith(REPLICATION)
@@ -64,6 +70,8 @@ def attribute_fault(
 
     `address` is that of the probed server or gateway, if any. `own_gateways` says which of ours work locally.
     """
+    if failure.fault:
+        return failure.fault
     cause = failure.cause
     if cause in _BETWEEN:
         return f"{_BETWEEN[cause]}/"

@@ -72,6 +72,9 @@ class Cause(Enum):
     NO_RETURN_ROUTE = "no-return-route"
     GOSSIP_KEY = "gossip-key"
     CLOCK_SKEW = "clock-skew"
+    DETOUR = "detour"
+    RELAY_UNREACHABLE = "relay-unreachable"
+    GATEWAY_IGNORES_RELAYS = "gateway-ignores-relays"
 
 
 class Suspect(Enum):
@@ -101,6 +104,9 @@ _PARTS = {
     Cause.NO_RETURN_ROUTE: "return route",
     Cause.GOSSIP_KEY: "gossip",
     Cause.CLOCK_SKEW: "clock",
+    Cause.DETOUR: "link",
+    Cause.RELAY_UNREACHABLE: "relay",
+    Cause.GATEWAY_IGNORES_RELAYS: "gateway",
 }
 """The part that is at fault, where the hop would mislead: a dead remote gateway is noticed at the hop SNI."""
 _ONE_CA = (
@@ -151,6 +157,8 @@ class Failure(Struct, frozen=True):
     """The faults that the evidence leaves open, if the cause alone does not name one."""
     gateway_of: str = ""
     """The datacenter of the faulty gateway, for causes that occur at either end of a route."""
+    fault: str = ""
+    """The name of the fault, if it does not follow from the cause and the two ends."""
 
     def describe(self, row: ProbeT) -> ProbeT:
         """Returns a row of the report with the fields of this failure."""

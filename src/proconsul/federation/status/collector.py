@@ -17,6 +17,7 @@ from proconsul.federation.status.causes import (
 )
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
+from proconsul.federation.status.relays import RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
@@ -48,13 +49,16 @@ async def gather(
     home = parts[server.datacenter]  # it gets the first slots, because all diagnoses depend on it
     others = (part.probe() for part in parts.values() if part is not home)
     await run_concurrently("federation-status", [home.probe(), *others])
+    relays = RelayDiagnosis(server.datacenter, {name: part.route for name, part in parts.items()})
     rows = await run_concurrently(
-        "federation-status", [part.report(home) for part in parts.values()]
+        "federation-status", [part.report(home, relays) for part in parts.values()]
     )
     return FederationStatus(
         node=server.node,
         primary_datacenter=server.primary_datacenter,
         datacenters=tuple(rows),
+        relays=server.topology.relays,
+        spokes=server.topology.spokes,
         datacenter=server.datacenter,
         leader=server.is_leader,
         healthy=all(row.reachable and not (row.problems or row.findings) for row in rows),

@@ -33,6 +33,7 @@ from proconsul.federation.status.diagnosis import (
 )
 from proconsul.federation.status.health.verdict import inspect_all, with_findings
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
+from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.reports import Probe
 from proconsul.federation.status.rows import gateway_row, state_summary, unusable_gateways
 from proconsul.federation.status.status_report import (
@@ -66,6 +67,7 @@ class DatacenterStatus:
         self._group = faults.GatewayGroup(
             name, self._registered[:GATEWAYS_MAX], server.has_managed_ca
         )
+        self.route = ObservedRoute(self._group, server.next_hops(name))
         self._used: list[Gateway] = []
         self._gateways: list[Gateway] = []
         """Ours come first. If none of ours is used, they are the last ones, which explain the outage."""
@@ -80,19 +82,22 @@ class DatacenterStatus:
 
     async def probe(self) -> None:
         """Probes the route of normal calls, each gateway and each server concurrently."""
-        name, prober = self._name, self._prober
+        name, prober, topology = self._name, self._prober, self._server.topology
+        ours = [*filter(_is_local, self._gateways)] if topology.relays else []
         calls: list[Coroutine[Any, Any, Any]] = [
             prober.timed(
                 self._server.call, methods.STATUS_LEADER, DCSpecificRequest(datacenter=name)
             ),
             prober.permissions(self._server, name),
+            prober.route_banners(ours, name),
             *(prober.gateway(gateway, name) for gateway in self._gateways),
             *(
                 prober.server(Destination(name, m.node, m.address), reads_clock=m.serves_reports)
                 for m in self._members
             ),
         ]
-        first, self._refusal, *rest = await run_concurrently("federation-status", calls)
+        first, self._refusal, banners, *rest = await run_concurrently("federation-status", calls)
+        self.route = self.route.with_banners(banners, topology)
         self._leader, self._whole_route = first[0] or "", first[1]
         self._through = dict(zip(self._gateways, rest, strict=False))
         self._servers = rest[len(self._gateways) :]
@@ -102,35 +107,38 @@ class DatacenterStatus:
                 failure = failure and replace(failure, gateway_of=name)
                 self._through[gateway] = replace(outcome, failure=failure)
 
-    async def report(self, home: DatacenterStatus) -> DatacenterRow:
+    async def report(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
         """Returns the row, after the probes that depend on the first results."""
         members, server = self._members, self._server
         reached = [m for m, outcome in zip(members, self._servers, strict=True) if outcome.is_ok]
         gateway = next((g for g, o in self._through.items() if o.is_ok and o.banner), None)
         row, results = await gather_in_order(
-            self._routes_row(home), inspect_all(server, self._prober, self._name, reached, gateway)
+            self._routes_row(home, relays),
+            inspect_all(server, self._prober, self._name, reached, gateway),
         )
         are_current = bool(members) and all(member.serves_inspections for member in members)
         return with_findings(row, server.beliefs(), results, expects_leader=are_current)
 
-    async def _routes_row(self, home: DatacenterStatus) -> DatacenterRow:
+    async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
         calls: list[Coroutine[Any, Any, Any]] = [
             self._ask_directly(),
             self._return_route(home),
             self._unreached(home),
         ]
         direct, inbound, unreached = await run_concurrently("federation-status", calls)
-        self._diagnose(home, direct)
+        self._diagnose(home, direct, relays.outage(self._name))
         if unreached and all(member.status == "alive" for member in self._members):
             self._explain_timeouts(unreached)
         failure = self._verdict(home) or self._refusal
         problems = {p.cause: p for p in (*self._problems(home), inbound) if p and not failure}
         describe = partial(self._describe, home)
         rows = [(ProblemRow(inbound=p is inbound), ProbeOutcome(p)) for p in problems.values()]
+        warnings = unreached, None if failure else relays.detour(self._name)
         row = replace(
             self._members_row(home),
             problems=tuple(describe(*pair) for pair in rows),
-            warnings=(describe(WarningRow(), ProbeOutcome(unreached)),) if unreached else (),
+            warnings=tuple(describe(WarningRow(), ProbeOutcome(w)) for w in warnings if w),
+            via=self.route.via,
             remote_gateways=tuple(o.describe(Probe(address=str(g))) for g, o in direct),
         )
         row = self._describe(home, row, ProbeOutcome(failure, self._whole_route.round_trip_s))
@@ -177,7 +185,7 @@ class DatacenterStatus:
         is_open = any(
             o.failure and is_silent(o.failure) and not o.banner for o in self._through.values()
         )
-        if self._is_own or locator is None or not is_open:
+        if self._is_own or locator is None or not (is_open and self.route.has_link):
             return []
         healthy = addresses(usable(self._registered), wan=True)
         remote = [Gateway(address, GatewaySource.REPLICATED) for address in healthy]
@@ -187,6 +195,8 @@ class DatacenterStatus:
 
     async def _unreached(self, home: DatacenterStatus) -> Failure | None:
         """Asks each of the datacenter's gateways for its banner, if it has several."""
+        if self.route.via or not self.route.has_link:
+            return None
         rows = usable(self._group.rows)
         remote = addresses(rows, wan=True)
         ours = next((g for g, o in home._through.items() if o.is_ok and o.banner), None)
@@ -214,7 +224,7 @@ class DatacenterStatus:
         if not (gateway and node and self._uses_gateways) or home._local_failure(home):
             return None
         cause = await self._prober.dial_back(gateway, name, node, server.datacenter, server.node)
-        if cause is Cause.BEYOND_GATEWAY:
+        if cause is Cause.BEYOND_GATEWAY and self.route.has_link:
             return home._group.no_return_route(name)
         if cause is Cause.GOSSIP_KEY:
             return faults.gossip_keys_differ(server.datacenter, name, server.primary_datacenter)
@@ -228,7 +238,10 @@ class DatacenterStatus:
         return Failure(DialStage.SNI, Cause.NO_RETURN_ROUTE, reason, look_there(name))
 
     def _diagnose(
-        self, home: DatacenterStatus, direct: Sequence[tuple[Gateway, ProbeOutcome]]
+        self,
+        home: DatacenterStatus,
+        direct: Sequence[tuple[Gateway, ProbeOutcome]],
+        relayed: Failure | None,
     ) -> None:
         """Replaces the errors of gateways and servers with their causes."""
         server, nodes = self._server, [m.node for m in self._members]
@@ -242,6 +255,7 @@ class DatacenterStatus:
             direct,
             self._name == server.primary_datacenter,
             server.datacenter == server.primary_datacenter and server.beliefs().epoch > 0,
+            relayed,
         )
         for gateway, outcome in () if self._is_own else self._through.items():
             at_home = home._through.get(gateway, ProbeOutcome()).failure

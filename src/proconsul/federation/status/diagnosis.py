@@ -121,6 +121,8 @@ class Diagnosis:
     """True if `theirs` are the primary's gateways."""
     is_promoted: bool = False
     """True if `here` is the primary by a promotion, which the other datacenter may not know."""
+    relayed: Failure | None = None
+    """If there is no direct link: the explanation in case nothing comes back through the relays."""
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
@@ -147,6 +149,8 @@ class Diagnosis:
             return stated
         if outcome.banner:
             return self._no_servers(failure)
+        if self.relayed:
+            return replace(self.relayed, gateway=failure.gateway)
         if gateway.source is not GatewaySource.CATALOG:
             if self.has_banners or not self.servers:
                 return replace(failure, remedy=self._first_contact(gateway))

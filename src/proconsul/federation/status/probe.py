@@ -14,7 +14,12 @@ from msgspec.structs import replace
 from proconsul.domain.base import decode, encode
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
-from proconsul.domain.federation.gateway_banner import BANNER_NODE, Banner, banner_node_at
+from proconsul.domain.federation.gateway_banner import (
+    BANNER_NODE,
+    ROUTE_NODE,
+    Banner,
+    banner_node_at,
+)
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
@@ -161,15 +166,26 @@ class FederationProber:
     async def _banner(
         self, gateway: Gateway, datacenter: str, node: str = BANNER_NODE
     ) -> Banner | None:
+        try:
+            return Banner(await self._read(gateway, datacenter, node))
+        except ValueError:
+            return None
+
+    async def route_banners(self, gateways: Sequence[Gateway], datacenter: str) -> list[str]:
+        """Returns the response of the next hop that each of our gateways has chosen, or ""."""
+        calls = [self._read(gateway, datacenter, ROUTE_NODE) for gateway in gateways]
+        return await run_concurrently("federation-status", calls)
+
+    async def _read(self, gateway: Gateway, datacenter: str, node: str) -> str:
         async with self._slots:
             until = self._until(
                 min(PROBE_S, 2 * self._timeout_s(datacenter))
             )  # it decides the cause
             try:
                 name = server_name(datacenter, self._domain, node)
-                return Banner(await read_banner(gateway.address, name, until))
+                return await read_banner(gateway.address, name, until)
             except (ProconsulError, OSError, ValueError):
-                return None
+                return ""
 
     async def timed(
         self, call: RpcCaller, method: Method[RequestT, ResponseT], request: RequestT

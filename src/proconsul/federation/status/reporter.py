@@ -166,6 +166,8 @@ class StatusReporter:
             beliefs=lambda: self._inspector.beliefs(),  # noqa: PLW0108 - it is loaded on demand
             send=self._routes.send,
             is_quiet=is_quiet,
+            topology=context.membership.current.roles.topology,
+            runs_consul=self._routes.runs_consul,
         )
 
     def _servers(self) -> Iterator[WanServer]:

@@ -69,6 +69,10 @@ class DatacenterProbe(Probe, frozen=True):
     """What stops calls although the servers are reachable."""
     findings: tuple[Probe, ...] = ()
     """Invalid credentials, stalled servers and disagreements."""
+    warnings: tuple[Probe, ...] = ()
+    """Failures that calls get around."""
+    via: str = ""
+    """The relay that our gateways use for it now."""
 
     def outbound_faults(self) -> list[Probe]:
         """Returns what stops calls towards the datacenter."""
@@ -88,6 +92,8 @@ class Status(ReportRecord, frozen=True):
     node: str
     primary_datacenter: str
     datacenters: tuple[DatacenterProbe, ...]
+    relays: tuple[str, ...] = ()
+    spokes: tuple[str, ...] = ()
 
     def towards(self, datacenter: str) -> DatacenterProbe | None:
         """Returns None if the server does not know the datacenter."""
@@ -115,6 +121,8 @@ class Beliefs(ReportRecord, frozen=True):
     gossip_keys: TrustedKeys | None = None
     revocations: str = ""
     """A digest of all revocations and removals."""
+    relays: tuple[str, ...] = ()
+    spokes: tuple[str, ...] = ()
 
 
 class Inspection(ReportRecord, frozen=True):

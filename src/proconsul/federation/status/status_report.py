@@ -26,11 +26,12 @@ from proconsul.federation.status.reports import (
 )
 
 _FIRST = ("datacenter", "node", "address")
-_OPTIONAL = frozenset({*Probe.__struct_fields__, "gateway_of", "remote_gateways"})
+_OPTIONAL = frozenset({*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via"})
+_WITH_RELAYS = "relays", "spokes"
 
 
 class WarningRow(Probe, frozen=True):
-    """A failure that calls get around: some gateways of a datacenter cannot be reached."""
+    """A failure that calls get around: some gateways of a datacenter cannot be reached, or a detour."""
 
     gateway_of: str = ""
     """Here and below, the datacenter of the faulty gateway, for causes that occur at either end."""
@@ -106,7 +107,7 @@ class ReplicationRow(ReportRecord, frozen=True):
     """The leader's problems with all kinds of data; None if it runs Consul."""
 
 
-class FederationStatus(Status, frozen=True):
+class FederationStatus(Status, frozen=True, kw_only=True):
     datacenters: tuple[DatacenterRow, ...]
     datacenter: str
     leader: bool
@@ -136,7 +137,7 @@ def public_json(value: object) -> Any:
         return [public_json(item) for item in value]
     if not isinstance(value, Struct):
         return value
-    optional = _OPTIONAL - _required(value) if isinstance(value, Probe) else ()
+    optional = _OPTIONAL - _required(value) if isinstance(value, Probe) else _WITH_RELAYS
     names = zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
     return {
         key: public_json(item)

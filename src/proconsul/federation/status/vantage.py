@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import FederationState
+from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import GatewayLocator
@@ -64,3 +65,10 @@ class Vantage:
     send: Callable[[Destination, str, bytes, float], Awaitable[bytes]]
     """Calls one server, on the connection that all calls share."""
     is_quiet: bool
+    topology: Topology
+    runs_consul: Callable[[str], bool]
+
+    def next_hops(self, datacenter: str) -> tuple[str, ...]:
+        """Returns the datacenters that our gateways may dial for this one. Consul is dialled directly."""
+        is_direct = datacenter == self.datacenter or self.runs_consul(datacenter)
+        return (datacenter,) if is_direct else self.topology.next_hops(self.datacenter, datacenter)

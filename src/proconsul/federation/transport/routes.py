@@ -48,12 +48,16 @@ async def next_hop(
     """Returns the datacenter that a local gateway dials for `datacenter` now: that one, a relay, or ""."""
     with suppress(ProconsulError, OSError, ValueError):
         banner = await read_banner(gateway, server_name(datacenter, domain, ROUTE_NODE), deadline)
-        text = banner.rpartition("\r\nserver: ")[2].partition("\r\n")[0]
-        if text.startswith(BANNER_PREFIX):
-            return datacenter
-        if (relay := text.removeprefix(RELAY_PREFIX)) in topology.relays:
-            return relay
+        return parse_hop(banner, datacenter, topology)
     return ""
+
+
+def parse_hop(banner: str, datacenter: str, topology: Topology) -> str:
+    """Returns the datacenter that has sent this response to the `ROUTE_NODE` of `datacenter`, or ""."""
+    text = banner.rpartition("\r\nserver: ")[2].partition("\r\n")[0]
+    if text.startswith(BANNER_PREFIX):
+        return datacenter
+    return relay if (relay := text.removeprefix(RELAY_PREFIX)) in topology.relays else ""
 
 
 class RouteMonitor:

@@ -19,6 +19,7 @@ from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation.gateway_banner import Banner, banner_node_at
 from proconsul.domain.federation.states import FederationState
+from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import probe as status_probe
 from proconsul.federation.status.causes import Cause, Failure
 from proconsul.federation.status.collector import gather
@@ -104,6 +105,7 @@ class Looker:
             "beliefs": lambda: Beliefs(self.datacenter, self.node, self.primary_datacenter),
             "replication_token": "secret" if self.has_replication_token else "",
         }
+        special |= {"topology": Topology(), "runs_consul": lambda _: False}
         same = {name: getattr(self, name) for name in Vantage.__slots__ if name not in special}
         report = await gather(Vantage(**same, **special), self.members, soon(50))
         assert decode_report(public_json(report), FederationStatus) == report

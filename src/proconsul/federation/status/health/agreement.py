@@ -31,6 +31,14 @@ def differences(ours: Beliefs, theirs: Beliefs) -> Iterator[Probe]:
             f"the servers {_name(ours)} and {_name(theirs)} know different revocations or removals"
         )
         yield Finding.REVOCATIONS_DIFFER.row(reason, _await_exchange(theirs.datacenter))
+    if (ours.relays, ours.spokes) != (theirs.relays, theirs.spokes):
+        views = ", but ".join(
+            f"{_name(side)} has the relays [{', '.join(side.relays)}] "
+            f"and the spokes [{', '.join(side.spokes)}]"
+            for side in (ours, theirs)
+        )
+        reason = f"the servers disagree about the routes: {views}"
+        yield Finding.RELAYS_DIFFER.row(reason, _await_exchange(theirs.datacenter))
     for owner, other in ((ours, theirs), (theirs, ours)):
         yield from _gateways(owner, other)
         yield from _roots(owner, other)

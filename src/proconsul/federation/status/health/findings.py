@@ -28,6 +28,7 @@ class Finding(StrEnum):
     GATEWAYS_DIFFER = "gateways-differ"
     ROOTS_DIFFER = "roots-differ"
     REVOCATIONS_DIFFER = "revocations-differ"
+    RELAYS_DIFFER = "relays-differ"
     GOSSIP_KEY = "gossip-key"
     UNCHECKED = "not-checked"
 

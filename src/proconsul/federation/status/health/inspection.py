@@ -78,6 +78,8 @@ class Inspector:
             roots=dict(self._roots()),
             gossip_keys=TrustedKeys(keys[0], keys) if keys else None,
             revocations=hashlib.sha256("\n".join(ended).encode()).hexdigest(),
+            relays=record.roles.topology.relays,
+            spokes=record.roles.topology.spokes,
         )
 
     def _gateways(self) -> dict[str, tuple[str, ...]]:

@@ -1,0 +1,129 @@
+"""Explains routes through relays: why a detour is taken, and at which hop a spoke is cut off (ADR 45).
+
+A server cannot probe a relay's links. If the relay's gateway answers and takes part in relaying, its link to
+the destination is the only hop that is left. There is no I/O here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from proconsul.domain.federation.gateway_banner import BANNER_PREFIX
+from proconsul.domain.federation.remedies import NO_HELP, investigate, look_there, provided, wait
+from proconsul.domain.federation.states import exposed
+from proconsul.domain.federation.topology import Topology
+from proconsul.federation.status import blame
+from proconsul.federation.status.causes import Cause, Failure, Suspect
+from proconsul.federation.status.faults import GatewayGroup
+from proconsul.federation.transport.routes import parse_hop
+from proconsul.rpc.dialer import DialStage
+
+_NO_ANSWER = Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedRoute:
+    """What our gateways have shown about their route to one datacenter, which may be our own."""
+
+    gateways: GatewayGroup
+    next_hops: tuple[str, ...]
+    """The datacenters that our gateways may dial for it, the preferred first."""
+    used: frozenset[str] = frozenset()
+    """Those that they dial now. It is empty if none leads there, and without relays."""
+    ignores_relays: bool = False
+    """True if a gateway there has responded like one without the setting."""
+
+    def with_banners(self, banners: Sequence[str], topology: Topology) -> ObservedRoute:
+        """Adds the responses to `ROUTE_NODE`. A gateway that has the setting wraps its own in HTTP."""
+        hops = {parse_hop(banner, self.gateways.datacenter, topology) for banner in banners}
+        is_plain = any(banner.startswith(BANNER_PREFIX) for banner in banners)
+        return ObservedRoute(self.gateways, self.next_hops, frozenset(hops - {""}), is_plain)
+
+    @property
+    def has_link(self) -> bool:
+        return self.gateways.datacenter in self.next_hops
+
+    @property
+    def via(self) -> str:
+        """The relay in use, or "". If our gateways differ, the least preferred route counts."""
+        relays = self.used - {self.gateways.datacenter}
+        return next((name for name in reversed(self.next_hops) if name in relays), "")
+
+
+@dataclass(frozen=True, slots=True)
+class RelayDiagnosis:
+    """`routes` are those from `here`, by destination. A relay that has not joined yet is missing."""
+
+    here: str
+    routes: Mapping[str, ObservedRoute]
+
+    def detour(self, there: str) -> Failure | None:
+        """Returns the warning if calls do not take the first choice. A spoke's first relay is no detour."""
+        route = self.routes[there]
+        if route.via in ("", route.next_hops[0]):
+            return None
+        broken = self._broken_hop(route.next_hops[0], there)
+        reason = f"calls to {there} take a detour through {route.via}, because {broken.reason}"
+        return replace(broken, cause=Cause.DETOUR, reason=reason)
+
+    def outage(self, there: str) -> Failure | None:
+        """Returns why no relay leads to a silent datacenter, or None if its direct link is at fault."""
+        route, own = self.routes[there], self.routes[self.here]
+        if route.has_link:
+            return None
+        if own.ignores_relays:
+            return _ignores_relays(own.gateways)
+        failures = [self._broken_hop(relay, there) for relay in route.next_hops]
+        # The faults of the relays themselves are also in their own rows.
+        first = min(failures, key=lambda failure: failure.gateway_of != there)
+        reasons = "; ".join(failure.reason for failure in failures)
+        relays = " or ".join(route.next_hops)
+        return replace(first, reason=f"calls to {there} go only through {relays}, but {reasons}")
+
+    def _broken_hop(self, next_hop: str, there: str) -> Failure:
+        if next_hop == there:
+            return self._broken_link(self.here, there)
+        relay = self.routes.get(next_hop)
+        if relay is None or next_hop not in relay.used:
+            return replace(self._broken_link(self.here, next_hop), cause=Cause.RELAY_UNREACHABLE)
+        if relay.ignores_relays:
+            return _ignores_relays(relay.gateways)
+        return self._broken_link(next_hop, there)
+
+    def _broken_link(self, source: str, target: str) -> Failure:
+        """If the target answers on another route, its gateway and its address are not suspected."""
+        route = self.routes.get(target) or ObservedRoute(GatewayGroup(target, ()), ())
+        group, fault = route.gateways, f"{blame.GATEWAY}/{target}"
+        reason = (
+            f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
+        )
+        suspects: tuple[Suspect, ...] = _NO_ANSWER
+        if route.used:
+            suspects, fault = (Suspect.FIREWALL,), blame.link(source, target)
+            reason = f"the link from {source} to {target} is broken: {reason}"
+            repair = investigate(f"repair the network between {source} and {target}")
+            remedy = group.remedies(suspects, source) + provided("it is open", repair)
+        elif all(row.is_critical for row in exposed(group.rows)):
+            suspects, remedy = (Suspect.GATEWAY_DOWN,), group.restart()
+            reason += f", which is {'reported to be down' if group.rows else 'not registered'}"
+        else:
+            remedy = provided("you cannot tell why", look_there(target))
+            remedy += group.remedies(suspects, source)
+        failure = Failure(DialStage.SNI, Cause.REMOTE_GATEWAY_UNREACHABLE, reason, remedy)
+        return replace(failure, suspects=suspects, gateway_of=target, fault=fault)
+
+
+def _ignores_relays(group: GatewayGroup) -> Failure:
+    name = group.datacenter
+    upgrade = investigate(f"upgrade proconsul on {' and '.join(group.nodes) or group.name}")
+    return Failure(
+        DialStage.SNI,
+        Cause.GATEWAY_IGNORES_RELAYS,
+        f"{group.name} knows no relays: its agent is too old, or has not got the setting",
+        wait("the setting spreads automatically") + provided(NO_HELP, upgrade + look_there(name)),
+        gateway_of=name,
+        fault=f"{blame.GATEWAY}/{name}",
+    )
