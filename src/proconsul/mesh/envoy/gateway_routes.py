@@ -1,0 +1,165 @@
+"""The clusters and filter chains by which a mesh gateway reaches servers and other datacenters.
+
+`mesh_gateway` decides which routes there are. This module writes them for Envoy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from envoy.config.listener.v3 import listener_components_pb2
+from envoy.config.listener.v3.listener_components_pb2 import Filter
+from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
+from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
+from msgspec import structs
+
+from proconsul.domain.federation.gateway_banner import (
+    BANNER_NODE,
+    RELAY_PREFIX,
+    ROUTE_NODE,
+    banner_node_at,
+)
+from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
+from proconsul.mesh.envoy import clusters, listeners, relays
+from proconsul.mesh.envoy.assembly import Part
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.resources import encode
+from proconsul.mesh.envoy.settings import Settings
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayRoute:
+    """Server names, and the cluster that they lead to."""
+
+    cluster: str
+    server_names: tuple[str, ...]
+    endpoints: tuple[ClusterEndpoint, ...]
+    connect_timeout_s: float
+    for_servers: bool = True
+    has_banners: bool = False
+    """True if the endpoints are gateways that can be asked for their banners one by one."""
+    detours: tuple[Priority, ...] = ()
+    """If there are any, they replace `endpoints`, which may be their first."""
+    check_name: str = ""
+    """With relays: the server name by which Envoy checks the route."""
+    has_transit: bool = False
+
+
+def checked_priority(
+    gateways: tuple[ClusterEndpoint, ...], datacenter: str = "", *, is_relay: bool = False
+) -> Priority:
+    """Envoy's own checks decide if the catalog has no healthy gateway, as when their agents are down."""
+    if not any(row.healthy for row in gateways):
+        gateways = tuple(structs.replace(row, healthy=True) for row in gateways)
+    return Priority(gateways, datacenter, is_relay=is_relay)
+
+
+def transit_resources(
+    datacenter: str, binds: Sequence[Bind], routes: Sequence[GatewayRoute], is_dns_logical: bool
+) -> Part:
+    """Yields what a relay needs. Its clusters have no detours, which is what prevents loops."""
+    chains = []
+    for route in routes:
+        name = f"{relays.TRANSIT}~{route.cluster}"
+        cluster = clusters.new_cluster(name, route.connect_timeout_s, for_servers=route.for_servers)
+        relays.check_routes(cluster, route.check_name)
+        yield from clusters.with_endpoints(
+            cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
+        )
+        chains.append(_chain(name, (*route.server_names, route.check_name), _forward(route, name)))
+    if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
+        chains.append(_chain("route", names, relays.reliable_banner(RELAY_PREFIX + datacenter)))
+    yield from relays.transit_listener(binds, chains)
+
+
+def route_clusters(
+    route: GatewayRoute, is_dns_logical: bool, limits: Mapping[str, int] | None
+) -> Part:
+    """Yields the route's cluster, and one for the banner of each of its gateways."""
+    cluster = clusters.new_cluster(
+        route.cluster, route.connect_timeout_s, for_servers=route.for_servers
+    )
+    if not route.for_servers:
+        clusters.set_limits(cluster, Settings(limits))
+    if route.detours:
+        relays.check_routes(cluster, route.check_name)
+        relays.mark_detours(cluster)
+    priorities = route.detours or (Priority(route.endpoints),)
+    yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
+    addresses = {
+        ((row.name or row.host).lower(), row.port): row.host.lower()
+        for row in sorted(route.endpoints)
+    }
+    if route.has_banners and len(addresses) > 1:  # load balancing would hide one that fails
+        for (registered, port), host in sorted(addresses.items()):
+            name = f"{banner_node_at(registered, port)}.{route.cluster}"
+            yield clusters.local_cluster(
+                name, ClusterEndpoint(host, port), route.connect_timeout_s, "tcp"
+            )
+
+
+def route_listeners(
+    binds: Sequence[Bind],
+    routes: Sequence[GatewayRoute],
+    local_names: str,
+    banner: tuple[str, str] | None,
+) -> Part:
+    """All local services share one chain, so that the listener stays as it is when they come and go.
+
+    It leads to the cluster that has the server name. Unlike in Consul, it takes only names of services, so
+    that a client cannot reach the gateway's other clusters, such as its agent.
+    """
+    by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
+    proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
+    chains = [_chain("services", [local_names], by_name, proxy)]
+    for route in routes:
+        proxy = _forward(route, route.cluster)
+        chains.append(_chain(route.cluster, route.server_names, proxy))
+        if route.for_servers and route.check_name:  # a further name would drain the chain above
+            name = f"{ROUTE_NODE}.{route.cluster}"
+            chains.append(_chain(name, [name], proxy))
+    if any(route.has_transit for route in routes):
+        chains.append(relays.transit_chain())
+    # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
+    # prefers this chain if the client offers any of its protocols.
+    names = [local_names, *(name for route in routes for name in route.server_names)]
+    refusal = listeners.network_filter("direct_response", direct_response_pb2.Config())
+    chains.append(_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
+    if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:
+        proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
+        chains.append(_chain("remote-banners", remote, by_name, proxy))
+    if banner is not None:
+        name, text = banner
+        response = direct_response_pb2.Config(response={"inline_string": text})
+        chains.append(
+            _chain(
+                "banner", [name, f"*.{name}"], listeners.network_filter("direct_response", response)
+            )
+        )
+        if any(route.check_name for route in routes):
+            checks = [f"{label}.{name}" for label in ("route", "servers", "services")]
+            chains.append(_chain("checks", checks, relays.reliable_banner(text.strip())))
+    return listeners.gateway_listeners(binds, "mesh_gateway", chains)
+
+
+def _forward(route: GatewayRoute, cluster: str) -> Filter:
+    attempts = (
+        listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
+    )
+    return listeners.tcp_filter(
+        f"mesh_gateway.{cluster}", cluster, attempts, for_servers=route.for_servers
+    )
+
+
+def _chain(
+    name: str, server_names: Sequence[str], *filters: Filter, protocols: Sequence[str] = ()
+) -> bytes:
+    return encode(
+        listener_components_pb2.FilterChain(
+            name=name,
+            filter_chain_match={"server_names": server_names, "application_protocols": protocols},
+            filters=filters,
+        )
+    )
