@@ -84,7 +84,7 @@ class ConnectionPool:
         self._connections: dict[ConnectionKey, PooledConnection] = {}
         self._broken: dict[ConnectionKey, int] = {}
         """The `refusals` of connections that broke."""
-        self._retired: list[PooledConnection] = []
+        self._retired: dict[PooledConnection, Destination] = {}
         self._dials: dict[ConnectionKey, asyncio.Task[PooledConnection | ProconsulError]] = {}
         self._scope = TaskScope("rpc-pool")
         self._reaper: asyncio.Task[None] | None = None
@@ -190,22 +190,19 @@ class ConnectionPool:
     def retire(self, datacenter: str) -> None:
         """Makes new calls to a datacenter open new connections. Calls in progress end on the old ones."""
         for key in [key for key in self._connections if key[0].datacenter == datacenter]:
-            self._retired.append(self._connections.pop(key))
+            self._retired[self._connections.pop(key)] = key[0]
 
     def disconnect(self, datacenter: str) -> None:
-        """Closes the current connections to a datacenter. Their calls fail."""
-        for key in [key for key in self._connections if key[0].datacenter == datacenter]:
-            self._connections.pop(key).session.abort()
+        """Closes the connections to a datacenter. Their calls fail."""
+        self._close(lambda to, _: to.datacenter == datacenter)
 
     def abort(self, to: Destination) -> None:
-        """Closes the current connections to one server. Their calls fail."""
-        for key in [key for key in self._connections if key[0] == to]:
-            self._connections.pop(key).session.abort()
+        """Closes the connections to one server. Their calls fail."""
+        self._close(lambda known, _: known == to)
 
     def refuse(self, refusal: Refusal) -> None:
         """Closes the connections to the servers that are no longer admitted. Their calls fail."""
-        for key in [key for key, open_ in self._connections.items() if refusal(open_.session.peer)]:
-            self._connections.pop(key).session.abort()
+        self._close(lambda _, connection: bool(refusal(connection.session.peer)))
 
     def moved(self, to: Destination) -> None:
         """Closes connections and dials to this server's old addresses. `to` has its new one.
@@ -213,15 +210,13 @@ class ConnectionPool:
         Perhaps nothing answers at an old address any more, and a call would only notice by its timeout.
         """
 
-        def is_old(key: ConnectionKey) -> bool:
-            known, _ = key
+        def is_old(known: Destination) -> bool:
             same = (known.datacenter, known.node) == (to.datacenter, to.node)
             return same and known.address != to.address
 
-        for key in [key for key in self._connections if is_old(key)]:
-            self._connections.pop(key).session.abort()
+        self._close(lambda known, _: is_old(known))
         for key, dial in list(self._dials.items()):
-            if is_old(key):
+            if is_old(key[0]):
                 _ = dial.cancel()
 
     async def aclose(self) -> None:
@@ -229,12 +224,20 @@ class ConnectionPool:
         self._closed = True
         await self._scope.aclose()
         connections = [*self._connections.values(), *self._retired]
-        self._connections, self._retired = {}, []
+        self._connections, self._retired = {}, {}
         for connection in connections:
             connection.session.go_away()
             connection.session.abort()
 
     # -- inner workings
+
+    def _close(self, matches: Callable[[Destination, PooledConnection], bool]) -> None:
+        """Includes retired connections, on which blocking queries may wait for minutes."""
+        for key in [key for key, open_ in self._connections.items() if matches(key[0], open_)]:
+            self._connections.pop(key).session.abort()
+        for connection, to in self._retired.items():
+            if not connection.session.closed and matches(to, connection):
+                connection.session.abort()
 
     async def _finish(self, to: Destination, method: str, finish: Finish) -> bytes:
         try:
@@ -323,7 +326,7 @@ class ConnectionPool:
         again = key in self._broken or key in self._connections
         self._broken.pop(key, None)
         if (replaced := self._connections.get(key)) is not None:
-            self._retired.append(replaced)  # its socket may still be open
+            self._retired[replaced] = to  # its socket may still be open
         self._connections[key] = connection
         if again and self._on_reconnected is not None:
             self._on_reconnected(to)
@@ -345,7 +348,7 @@ class ConnectionPool:
         if self._connections.get(key) is connection:
             self._adopt(key, replacement)
         else:  # it was retired, and its calls continue on the current connection
-            self._retired.append(replacement)
+            self._retired[replacement] = to
         connection.give_up()
 
     async def _reap(self) -> None:
@@ -355,7 +358,7 @@ class ConnectionPool:
             await asyncio.sleep(min(REAP_INTERVAL_S, self._idle_s / 2))
             now = loop.time()
             ended = [c for c in self._retired if c.spare]
-            self._retired = [c for c in self._retired if c not in ended]
+            self._retired = {c: to for c, to in self._retired.items() if c not in ended}
             for connection in ended:
                 await connection.aclose()
             for key, connection in list(self._connections.items()):

@@ -273,6 +273,22 @@ async def test_a_retired_connection_ends_with_its_last_call_while_new_ones_dial(
     await pool.aclose()
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("is_revoked", [False, True])
+async def test_a_removal_or_revocation_also_closes_retired_connections(is_revoked: bool) -> None:
+    pool, dialer = build()
+    slow = asyncio.create_task(pool.rpc(S1, "Test.Slow", b"\x80", soon()))
+    await until(lambda: len(dialer.sessions) == 1 and len(dialer.sessions[0]) == 1)
+    pool.retire(S1.datacenter)
+    if is_revoked:
+        pool.refuse(lambda _: "revoked")
+    else:
+        pool.disconnect(S1.datacenter)
+    with pytest.raises(TransportError, match="session shutdown"):
+        await slow
+    await pool.aclose()
+
+
 async def test_a_long_response_is_refused_while_it_arrives_unless_it_is_that_of_a_write() -> None:
     body = b"\xdb" + (1_000_000).to_bytes(4, "big") + bytes(1_000_000)
     pool, dialer = build()
