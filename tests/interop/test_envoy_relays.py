@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import itertools
 import re
+import signal
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import pytest
 
+from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.transport.routes import next_hop
 from proconsul.mesh.envoy import relays
 from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.clusters import TCP_KEEPIDLE
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import (
@@ -25,6 +28,7 @@ from proconsul.mesh.envoy.mesh_gateway import (
     RemoteDatacenter,
     mesh_gateway_resources,
 )
+from proconsul.mesh.envoy.options import ProxyOptions, apply_options
 from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
     Client,
@@ -50,21 +54,27 @@ class Triangle:
         self.source, self.backend = HandSource(), tls_echo("c", list(NAMES), folder)
         self.addresses = {name: ("127.0.0.1", free_port()) for name in ("a", "b", "c", "nowhere")}
         self.envoys: dict[str, EnvoyProcess] = {}
+        self.host, self.options = "127.0.0.1", ProxyOptions()
+        self.more_binds: dict[str, list[Bind]] = {}
 
     def configure(self, name: str, topology: Topology, c_at: str = "c") -> None:
         """`c_at` is whose address this gateway has for c."""
         others, backend = [], ClusterEndpoint("127.0.0.1", self.backend.port)
         for other in sorted({*"abc"} - {name}):
-            gateways = (ClusterEndpoint(*self.addresses[c_at if other == "c" else other]),)
+            gateways = (
+                ClusterEndpoint(self.host, self.addresses[c_at if other == "c" else other][1]),
+            )
             hops = topology.next_hops(name, other) if topology.relays else ()
             others.append(
                 RemoteDatacenter(other, gateways, gateways, hops, name in topology.relays)
             )
+        binds = (Bind("default", *self.addresses[name]), *self.more_binds.get(name, ()))
         snapshot = MeshGatewaySnapshot(
-            name, "consul", TRUST, (Bind("default", *self.addresses[name]),), tuple(others),
+            name, "consul", TRUST, binds, tuple(others),
             (LocalServer("s", backend),), (LocalService("web", (backend,)),), True, banner=Banner.READY,
         )  # fmt: skip
-        self.source.set(name, mesh_gateway_resources(snapshot, Assembly()))
+        resources = mesh_gateway_resources(snapshot, Assembly())
+        self.source.set(name, apply_options(resources, self.options, Assembly()))
 
     async def takes(self, hop: str, source: str = "a") -> None:
         """Waits until a gateway's route to c is through `hop`."""
@@ -82,6 +92,10 @@ class Triangle:
             await self.envoys[name].admin_get("/stats?filter=upstream_cx_total") for name in "ab"
         ]
         return sum(map(int, re.findall(r"[.~]c\.internal\S+: (\d+)", "".join(stats))))
+
+
+def _relay_first(_: Topology, source: str, destination: str) -> tuple[str, ...]:
+    return *{"a", "b"} - {source, destination}, destination
 
 
 @pytest.fixture
@@ -117,6 +131,33 @@ async def test_connections_outlast_the_setting_and_the_return_from_a_detour(
         await client.close()
 
 
+async def test_a_relay_with_a_host_name_and_two_addresses_logs_calls_but_no_checks(
+    triangle: Triangle, tmp_path: Path
+) -> None:
+    log, hub = tmp_path / "access.log", Topology(1, ("b",), ("a",))
+    logs = AccessLogs(
+        enabled=True, type="file", path=str(log), text_format="%REQUESTED_SERVER_NAME%"
+    )
+    triangle.host, triangle.options = (
+        "localhost",
+        ProxyOptions(logs=logs, keepalive={TCP_KEEPIDLE: 9}),
+    )
+    triangle.more_binds["b"] = [Bind("another", "127.0.0.2", free_port())]
+    for name in "cba":
+        triangle.configure(name, hub)
+    await triangle.takes("b")
+    for client in await triangle.calls():
+        assert await client.request("hello") == "c:hello"
+        await client.close()
+    for envoy in triangle.envoys.values():  # this flushes the log
+        envoy.process.terminate()
+        await asyncio.to_thread(envoy.process.wait)
+    lines = log.read_text().splitlines()
+    # The test may have asked for the route before its gateway had the setting.
+    assert {line for line in lines if not line.startswith("route.")} == {*NAMES}
+    assert all(lines.count(name) >= 3 for name in NAMES)
+
+
 async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated(
     triangle: Triangle, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -127,9 +168,7 @@ async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated
         triangle.configure(name, EVERYBODY)
         await triangle.takes("c", name)
     monkeypatch.setattr(relays, "CHECK_INTERVAL_S", 3600)
-    monkeypatch.setattr(
-        Topology, "next_hops", lambda _, source, to: (*{"a", "b"} - {source, to}, to)
-    )
+    monkeypatch.setattr(Topology, "next_hops", _relay_first)
     for name, other in itertools.permutations("ab"):
         triangle.configure(name, EVERYBODY)
         await triangle.takes(other, name)
@@ -141,6 +180,26 @@ async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated
         isinstance(end, OSError) for end in await asyncio.gather(*calls, return_exceptions=True)
     )
     assert 20 <= await triangle.dials() - before <= 20 * 6
+
+
+async def test_no_call_loops_while_the_gateways_change_to_contradictory_settings(
+    triangle: Triangle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until the first check of the silent c ends, Envoy uses its old cluster with the new endpoints."""
+    for client in await triangle.calls():
+        await client.close()
+    triangle.envoys["c"].process.send_signal(signal.SIGSTOP)
+    monkeypatch.setattr(Topology, "next_hops", _relay_first)
+    before = await triangle.dials()
+    for name in "ab":
+        triangle.configure(name, EVERYBODY)
+    for _ in range(10):
+        await asyncio.sleep(0.1)
+        with suppress(OSError):
+            async with asyncio.timeout(0.2):
+                await connect(triangle.addresses["a"], triangle.backend.client_context, NAMES[1])
+    triangle.envoys["c"].process.kill()
+    assert await triangle.dials() - before <= 10 * 6
 
 
 @pytest.mark.parametrize(

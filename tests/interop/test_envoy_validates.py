@@ -63,7 +63,7 @@ def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
         trust_domain="t.consul",
         binds=(Bind("lan", "127.0.0.1", 1), Bind("wan", "::1", 2)),
         datacenters=(
-            RemoteDatacenter("dc2", (address, name), (address,)),
+            RemoteDatacenter("dc2", (address, name), (address,), ("dc2", "dc3"), has_transit=True),
             RemoteDatacenter("dc3", (), (address, name, ClusterEndpoint("no host", 0))),
         ),
         servers=(LocalServer("s1", address),),
@@ -106,7 +106,7 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
         for key, target in (chain.targets or {}).items()
     }
     config = {"limits": [{"max_connections": "3"}], "passive_health_check": {"max_failures": 2}}
-    return ResolvedUpstream(chain, targets, config)
+    return ResolvedUpstream(chain, targets, config, through_gateways and protocol != "tcp")
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])

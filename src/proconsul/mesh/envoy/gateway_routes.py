@@ -38,6 +38,7 @@ class GatewayRoute:
     endpoints: tuple[ClusterEndpoint, ...]
     connect_timeout_s: float
     for_servers: bool = True
+    is_remote: bool = False
     has_banners: bool = False
     """True if the endpoints are gateways that can be asked for their banners one by one."""
     detours: tuple[Priority, ...] = ()
@@ -68,7 +69,8 @@ def transit_resources(
         yield from clusters.with_endpoints(
             cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
         )
-        chains.append(_chain(name, (*route.server_names, route.check_name), _forward(route, name)))
+        chains.append(_chain(name, route.server_names, _forward(route, name)))
+        chains.append(_check_chain(route.check_name, name))
     if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
         chains.append(_chain("route", names, relays.reliable_banner(RELAY_PREFIX + datacenter)))
     yield from relays.transit_listener(binds, chains)
@@ -85,6 +87,7 @@ def route_clusters(
         clusters.set_limits(cluster, Settings(limits))
     if route.detours:
         relays.check_routes(cluster, route.check_name)
+    if route.is_remote:
         relays.mark_detours(cluster)
     priorities = route.detours or (Priority(route.endpoints),)
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
@@ -115,11 +118,9 @@ def route_listeners(
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
     chains = [_chain("services", [local_names], by_name, proxy)]
     for route in routes:
-        proxy = _forward(route, route.cluster)
-        chains.append(_chain(route.cluster, route.server_names, proxy))
-        if route.for_servers and route.check_name:  # a further name would drain the chain above
-            name = f"{ROUTE_NODE}.{route.cluster}"
-            chains.append(_chain(name, [name], proxy))
+        chains.append(_chain(route.cluster, route.server_names, _forward(route, route.cluster)))
+        if route.for_servers and route.check_name:
+            chains.append(_check_chain(f"{ROUTE_NODE}.{route.cluster}", route.cluster))
     if any(route.has_transit for route in routes):
         chains.append(relays.transit_chain())
     # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
@@ -151,6 +152,12 @@ def _forward(route: GatewayRoute, cluster: str) -> Filter:
     return listeners.tcp_filter(
         f"mesh_gateway.{cluster}", cluster, attempts, for_servers=route.for_servers
     )
+
+
+def _check_chain(server_name: str, cluster: str) -> bytes:
+    """Forwards checks, so that they are neither logged nor counted as calls."""
+    proxy = listeners.tcp_filter(relays.CHECKS, cluster, listeners.SERVICE_ATTEMPTS_MAX)
+    return _chain(server_name, [server_name], proxy)
 
 
 def _chain(

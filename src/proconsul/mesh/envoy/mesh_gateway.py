@@ -187,6 +187,7 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
 def _with_relays(
     route: GatewayRoute, to: RemoteDatacenter, snapshot: MeshGatewaySnapshot
 ) -> GatewayRoute:
+    route = replace(route, is_remote=True)
     if not to.next_hops:
         return route
     gateways = {

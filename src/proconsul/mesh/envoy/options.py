@@ -26,7 +26,7 @@ from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry, MeshHttpConfig
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
-from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy import clusters, relays, tls
 from proconsul.mesh.envoy.access_logs import access_log
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.escape_hatches import TRACING_JSON, parse_resource
@@ -170,8 +170,11 @@ def _observed(resource: XdsResource, logs: AccessLogs | None, tracing: Tracing |
         listener.access_log.append(access_log(logs, of_listener=True))
     for chain in chains:
         for proxy in edit_configs(chain.filters, TcpProxy):
-            proxy.access_log.extend(loggers)
+            if proxy.stat_prefix not in relays.UNLOGGED:
+                proxy.access_log.extend(loggers)
         for manager in edit_configs(chain.filters, HttpConnectionManager):
+            if manager.stat_prefix in relays.UNLOGGED:
+                continue
             manager.access_log.extend(loggers)
             if tracing is not None:
                 manager.tracing.CopyFrom(tracing)

@@ -1,6 +1,6 @@
 """How Envoy takes a detour, and how a relay forwards it. ADR 45 has the argument against loops.
 
-`mesh_gateway` decides which routes get these settings. Without relays, none does.
+`mesh_gateway` decides which routes get these settings.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ from proconsul.mesh.envoy.endpoints import RELAY_MATCH
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 
-TRANSIT = "transit"
+TRANSIT, CHECKS = "transit", "mesh_gateway_checks"
+UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
+"""The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
 CHECK_INTERVAL_S, CHECK_TIMEOUT_S = 1.5, 2.75
 """Two checks in a row must fail, which takes at most 7.2 s. One survives a lost packet on each hop."""
 POOLED_S_MAX = 40.0
@@ -64,7 +66,7 @@ def reliable_banner(text: str) -> Filter:
     it, refuses its first byte, and closes in order. `text` is the `Server` header of that refusal.
     """
     manager = http_pb2.HttpConnectionManager(
-        stat_prefix="mesh_gateway_checks",
+        stat_prefix=CHECKS,
         codec_type="HTTP1",
         server_name=text,
         route_config={"name": "none"},
@@ -74,7 +76,11 @@ def reliable_banner(text: str) -> Filter:
 
 
 def mark_detours(cluster: Cluster) -> None:
-    """Sends a PROXY header to the endpoints that are relays."""
+    """Sends a PROXY header to the endpoints that are relays.
+
+    A cluster needs this before it has any. Envoy gives new endpoints to the old version of a cluster, too,
+    and uses that until the first checks of the new version have ended.
+    """
     plain = {"name": "envoy.transport_sockets.raw_buffer", "typed_config": pack(RawBuffer())}
     marked = ProxyProtocolUpstreamTransport(config={"version": "V2"}, transport_socket=plain)
     socket = {
@@ -109,7 +115,9 @@ def transit_listener(binds: Sequence[Bind], chains: Iterable[bytes]) -> Part:
         name="envoy.filters.listener.proxy_protocol", typed_config=pack(ProxyProtocol())
     )
     listener.listener_filters.insert(0, header)
-    yield clusters.socket_cluster(TRANSIT, path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp")
+    cluster = clusters.socket_cluster(TRANSIT, path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp")
+    # Each destination has its own circuit breaker. A common one would let a busy route fail all checks.
+    yield clusters.with_capacity(cluster, 2**32 - 1)
     yield XdsResource.of(listener.name, listener)
 
 
