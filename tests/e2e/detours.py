@@ -1,0 +1,144 @@
+"""Traffic between dc2 and the primary, and how long it takes to follow a change of their link."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from functools import partial
+
+from proconsul.testing.datacenters.api import Api
+from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.testing.datacenters.mesh import Mesh, call, upstream
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.testing.worlds import NetnsNetwork, World
+from tests.e2e.e2e_support import QUIET_MACHINE, cluster_stat
+
+DETOUR_S, RETURN_S = 10.0, 60.0
+ONE_WAY, BOTH_WAYS = [("dc1", "dc2")], [("dc1", "dc2"), ("dc2", "dc1")]
+CALLS = ("tcp", "http")
+ALL = (*CALLS, "rpc", "replication")
+_POOLED = 16
+_PAYLOAD_BYTES = 50_000
+"""Much more than gossip and health checks send during a call, so a relay's counters show its route."""
+
+
+class Link:
+    """`web` in dc2 calls the services `tcp` and `http` in dc1."""
+
+    def __init__(self, world: World) -> None:
+        assert isinstance(world.network, NetnsNetwork)
+        self.world, self.network, self.mesh = world, world.network, Mesh(world, "3s")
+        self.network.close_firewall()
+        for name in CALLS:
+            self.mesh.configure("service-defaults", name, Protocol=name)
+            self.mesh.intention("web", name, "allow")
+            self.mesh.service(world.host("dc1-g1"), name)
+        upstreams = [upstream(name, "dc1", mode="local") for name in CALLS]
+        self.web = self.mesh.service(world.host("dc2-g1"), "web", *upstreams)
+        for name in CALLS:
+            self.web.reaches(name, name)
+        self._fill_pool()
+
+    def name_relays(self, *names: str) -> None:
+        """Returns when the gateways of both ends have checked all their routes."""
+        self.mesh.primary.put(RELAYS_PATH, {"Relays": names})
+
+        def check() -> None:
+            for here, there in BOTH_WAYS:
+                pattern = rf"^cluster\.(server\.)?{there}\..*membership_healthy"
+                healthy = cluster_stat(self.world, self.world.gateways(here)[0], pattern)
+                if healthy != 2 * (1 + len(names)):
+                    raise Missing(f"{here} has {healthy} routes for servers and services")
+
+        until(check, "the gateways follow the setting")
+
+    @contextmanager
+    def cut(self, directions: list[tuple[str, str]]) -> Iterator[None]:
+        self._fill_pool()
+        for direction in directions:
+            self.network.cut_link(*direction, on=True)
+        try:
+            yield
+        finally:
+            for direction in directions:
+                self.network.cut_link(*direction, on=False)
+
+    def detours(self, relay: str, kinds: tuple[str, ...] = ALL) -> None:
+        """Measures from now until each kind of traffic works, and checks that it passes the relay."""
+        began = time.monotonic()
+
+        def recovery_s(kind: str) -> float:
+            until(partial(self._send, kind), f"{kind} takes a detour")
+            return time.monotonic() - began
+
+        with ThreadPoolExecutor() as pool:
+            times = dict(zip(kinds, pool.map(recovery_s, kinds), strict=True))
+        _report(f"detour through {relay}", times, DETOUR_S)
+        self._fill_pool()  # no dead connection is left in it
+        for kind in kinds:
+            assert until(partial(self._is_relayed, relay, kind), kind), kind
+
+    def returns(self, relay: str, kinds: tuple[str, ...] = ALL) -> None:
+        """Measures from now until each kind of traffic avoids the relay."""
+        began, times = time.monotonic(), dict[str, float]()
+
+        def check() -> None:
+            for kind in kinds:
+                if kind not in times and not self._is_relayed(relay, kind):
+                    times[kind] = time.monotonic() - began
+            if len(times) < len(kinds):
+                raise Missing(f"only {list(times)} do")
+
+        until(check, "all take the direct link", interval_s=0.5)
+        _report("direct again", times, RETURN_S)
+        for here, there in BOTH_WAYS:
+            wait_for_route(self.world, here, there, there)
+
+    @contextmanager
+    def open_connection(self) -> Iterator[Callable[[], None]]:
+        """Yields a function that makes a further call on one TCP connection."""
+        address = ("127.0.0.1", self.web.upstream_ports["tcp"])
+        with closing(http.client.HTTPConnection(*address)) as held:
+            held.sock = self.network.connect(self.web.host, address, WAIT_TIMEOUT_S)
+
+            def use() -> None:
+                held.request("GET", "/")
+                assert json.load(held.getresponse())["name"] == "tcp"
+
+            use()
+            yield use
+
+    def _fill_pool(self) -> None:
+        slow = partial(call, self.web.upstreams["http"], headers={"x-respond-after-ms": "300"})
+        with ThreadPoolExecutor(_POOLED) as pool:
+            list(pool.map(slow, ["/"] * _POOLED))
+
+    def _is_relayed(self, relay: str, kind: str) -> bool:
+        gateway, pattern = self.world.gateways(relay)[0], r"^cluster\.transit\..*x_bytes_total"
+        before = cluster_stat(self.world, gateway, pattern)
+        self._send(kind)
+        return cluster_stat(self.world, gateway, pattern) - before >= _PAYLOAD_BYTES
+
+    def _send(self, kind: str) -> None:
+        """Calls give up after a second. Raises OSError."""
+        payload, client = secrets.token_hex(_PAYLOAD_BYTES // 2), self.world.api(self.web.host, 1.0)
+        if kind == "rpc":
+            client.kv_put("key", payload, dc="dc1")
+        elif kind == "replication":
+            policy = {"Name": payload[:16], "Rules": f"# {payload}\n"}
+            created = json.loads(self.mesh.primary.put("/v1/acl/policy", policy))
+            until(lambda: client.get(f"/v1/acl/policy/{created['ID']}"), "dc2 has the policy")
+        else:
+            address = ("127.0.0.1", self.web.upstream_ports[kind])
+            call(Api(partial(self.network.connect, self.web.host, address), 1.0), body=payload)
+
+
+def _report(what: str, times: dict[str, float], limit_s: float) -> None:
+    print(f"[measured] {what}:", ", ".join(f"{kind} {s:.1f} s" for kind, s in times.items()))
+    if QUIET_MACHINE:
+        assert max(times.values()) <= limit_s, times

@@ -1,0 +1,114 @@
+"""The link between dc2 and the primary drops packets silently, and other datacenters relay (ADR 45).
+
+ACLs deny by default, all timers have their defaults, and the firewalls admit only gateways.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
+from proconsul.testing.datacenters.waiting import Missing
+from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
+from tests.e2e.e2e_support import measured
+from tests.e2e.nearest_deployment import PORTS, Deployment
+from tests.e2e.role_changes import hosts_of
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer]
+
+
+@pytest.fixture
+def link(worlds: Worlds) -> Iterator[Link]:
+    """The servers' connections, and the blocking queries on them, are older than the setting."""
+    with worlds(world_spec(3, acl=AclSpec())) as world:
+        link = Link(world)
+        link.name_relays("dc3")
+        yield link
+
+
+def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: Link) -> None:
+    with ExitStack() as stack:
+        with link.cut(ONE_WAY):
+            link.detours("dc3")
+            call_again = stack.enter_context(link.open_connection())
+        link.returns("dc3", ("tcp", "rpc", "replication"))  # pooled HTTP connections take 40 s
+        call_again()
+
+
+@pytest.mark.soak
+def test_all_traffic_follows_a_link_that_fails_repeatedly(link: Link) -> None:
+    for directions in (BOTH_WAYS[1:], ONE_WAY, BOTH_WAYS):
+        with ExitStack() as stack:
+            with link.cut(directions):
+                link.detours("dc3")
+                call_again = stack.enter_context(link.open_connection())
+            link.returns("dc3")
+            call_again()
+
+
+@pytest.mark.soak
+def test_envoy_switches_while_all_servers_and_agents_are_down(link: Link) -> None:
+    for host in reversed(link.world.hosts):
+        link.world.agent(host).kill()
+    with link.cut(BOTH_WAYS):
+        link.detours("dc3", CALLS)
+    link.returns("dc3", CALLS)
+
+
+@pytest.mark.soak
+def test_the_second_relay_takes_over_from_the_first(worlds: Worlds) -> None:
+    with worlds(world_spec(4, acl=AclSpec())) as world:
+        link = Link(world)
+        with link.open_connection() as call_again:
+            link.name_relays("dc4")
+            link.returns("dc4")
+            link.name_relays("dc3", "dc4")
+            call_again()
+        with link.cut(BOTH_WAYS):
+            link.detours("dc3")
+            with link.cut([("dc3", name) for name in ("dc1", "dc2", "dc4")]):
+                for host in hosts_of(world, "dc3"):
+                    world.kill_host(host)
+                link.detours("dc4")
+
+
+@pytest.mark.soak
+def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
+    with worlds(world_spec(3, acl=AclSpec())) as world:
+        link = Link(world)
+        with link.cut(BOTH_WAYS):
+            link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
+            wait_for_route(world, "dc2", "dc1", "dc3")
+            link.detours("dc3")
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+def test_the_nearest_datacenter_is_that_with_the_shortest_route_in_use(worlds: Worlds) -> None:
+    """dc3 is next to dc2, but their relay dc1 is far from both."""
+    with worlds(world_spec(3, acl=AclSpec(open_reads=True), agent_config=PORTS)) as world:
+        deployment = Deployment(world)
+        deployment.network.add_distance(world.gateways("dc1"), 0.1)
+        deployment.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc1"]})
+        deployment.mesh.configure("service-failover", "*", Mode="nearest")
+        for name in ("dc1", "dc3"):
+            deployment.start_api(name)
+
+        def prefers(*order: str) -> None:
+            def check() -> None:
+                if (found := deployment.order()) != [*order]:
+                    raise Missing(f"the order is {found}")
+
+            measured(f"the order is {order}", check, 240)
+            deployment.is_served_by(order[0])
+
+        prefers("dc3", "dc1")
+        deployment.network.cut_link("dc2", "dc3", on=True)
+        wait_for_route(world, "dc2", "dc3", "dc1")
+        prefers("dc1", "dc3")
+        deployment.network.cut_link("dc2", "dc3", on=False)
+        prefers("dc3", "dc1")
