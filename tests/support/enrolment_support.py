@@ -103,7 +103,7 @@ class Cluster:
         service = NodeService(kind="mesh-gateway", service="mesh-gateway", port=port, meta=meta)
         request = RegisterRequest(token=ROOT, node="External", address=host, service=service)
         await self.first.call(methods.CATALOG_REGISTER, request)
-        await until(lambda: primary_gateways(self.first.context))
+        await until(lambda: primary_gateways(self.first.context, "dc2"))
         return gateway
 
     async def invite(self, target: str = "dc1", *roles: str, **fields: Any) -> InvitationLine:

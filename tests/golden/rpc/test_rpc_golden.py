@@ -65,6 +65,7 @@ ELSEWHERE = {
     "Machines.List",
     "Machines.Revoke",
     "Machines.Withdraw",
+    "Federation.Relays",
     "Federation.Remove",
     "Federation.Roles",
     "Federation.Inspect",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
@@ -34,10 +32,8 @@ from proconsul.util.steps import Steps
 class FederationStateEndpoints:
     """The lists of gateways of all datacenters."""
 
-    def __init__(
-        self, context: ServerContext, runs_consul: Callable[[str], bool] = lambda _: False
-    ) -> None:
-        self._context, self._runs_consul = context, runs_consul
+    def __init__(self, context: ServerContext, routes: ServerRoutes) -> None:
+        self._context, self._routes = context, routes
         self._scanner = Scanner(context)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
@@ -89,17 +85,17 @@ class FederationStateEndpoints:
                     found[state.datacenter] = rows
             response = c.DatacenterIndexedCheckServiceNodes(datacenter_nodes=found)
             metadata = self._context.store.metadata
-            _, roles, of_roles = metadata.get(ROLES)
-            if roles and (topology := roles.topology).relays:
+            roles = metadata.get(ROLES)
+            if roles.value and (topology := roles.value.topology).relays:
                 here = self._context.datacenter
                 hops = {
                     name: topology.next_hops(here, name)
                     for name in found
-                    if not self._runs_consul(name)
+                    if not self._routes.runs_consul(name)
                 }
                 response = replace(response, next_hops=hops, is_relay=here in topology.relays)
             index = max(index, metadata.row(ROLES.key()).modify_index)
-            return acl.result(index, response, watch.merged(of_roles))
+            return acl.result(index, response, watch.merged(roles.watch))
 
         return await self._scanner.scan("ListMeshGateways", request, call, query)
 
@@ -111,7 +107,7 @@ def federation_states(
     locator: GatewayLocator | None,
 ) -> Subsystem:
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
-    states, config = FederationStateEndpoints(context, routes.runs_consul), context.config
+    states, config = FederationStateEndpoints(context, routes), context.config
     replicator = FederationStates(context, publisher, locator).replicator()
     leader_routines: dict[str, Work] = {}
     primary_routines: dict[str, Work] = {}

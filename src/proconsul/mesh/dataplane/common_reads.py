@@ -24,7 +24,7 @@ _CATALOG_RULES = PolicyRules(
 )
 _OF_THIS_DATACENTER = frozenset({
     fetch.chain, fetch.destinations, fetch.linked_services, fetch.mesh, fetch.protocol,
-    fetch.remote_datacenters, fetch.resolvers, fetch.servers, fetch.trust, mesh_instances,
+    fetch.remote_datacenters, fetch.resolvers, fetch.servers, fetch.trust, fetch.with_detours, mesh_instances,
 })  # fmt: skip
 """Any server answers these queries, and further permissions do not change their results."""
 _DATACENTER_ARGUMENT: dict[object, int] = {fetch.instances: 1, fetch.mesh_gateways: 0}

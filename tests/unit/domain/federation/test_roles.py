@@ -18,7 +18,13 @@ def test_generated_histories_end_with_one_primary() -> None:
             own = copies[name]
             promotion = Promotion(own.latest.epoch + 1, rng.randrange(3), name, own.primary("dc1"))
             removal = own.with_removal(other, removed=rng.random() < 0.5)
-            copies[name] = rng.choice((own.promoted(promotion), own.merged(copies[other]), removal))
+            relays = own.with_topology(
+                own.topology.changed([other], rng.sample(NAMES, 2), rng.randrange(9))
+            )
+            copies[name] = rng.choice(
+                (own.promoted(promotion), own.merged(copies[other]), removal, relays)
+            )
+            assert copies[name].removed.isdisjoint(copies[name].topology.relays)
             assert copies[name].merged(own) == copies[name]
         ends = [
             reduce(Roles.merged, rng.sample([*copies.values()], 4), own) for own in copies.values()

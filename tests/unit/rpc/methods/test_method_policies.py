@@ -34,7 +34,7 @@ def test_the_primary_owns_the_data_that_secondaries_replicate() -> None:
         "ACL.AuthMethodDelete", "ACL.Login", "ACL.Logout", "ConfigEntry.Apply", "ConfigEntry.Delete",
         "Intention.Apply", "ConnectCA.ConfigurationSet", "Invitation.Create", "Invitation.Redeem",
         "Machines.ClaimTokens", "Machines.Grant", "Machines.ReturnTokens",
-        "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove",
+        "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove", "Federation.Relays",
     }  # fmt: skip
 
 
