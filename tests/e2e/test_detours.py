@@ -12,7 +12,7 @@ import pytest
 
 from proconsul.testing.datacenters.detour_proof import RELAYS_PATH, wait_for_route
 from proconsul.testing.datacenters.waiting import Missing
-from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import BOTH_WAYS, CALLS, ONE_WAY, Link
 from tests.e2e.e2e_support import measured
 from tests.e2e.nearest_deployment import PORTS, Deployment
@@ -84,6 +84,26 @@ def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
             link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
             wait_for_route(world, "dc2", "dc1", "dc3")
             link.detours("dc3")
+
+
+@pytest.mark.soak
+def test_a_detour_between_continents_carries_calls_and_outlasts_lost_packets(
+    worlds: Worlds,
+) -> None:
+    """With two gateways to choose from, a sidecar has its short connect timeout."""
+    datacenters = (DatacenterSpec("dc1"), DatacenterSpec("dc2", gateways=2), DatacenterSpec("dc3"))
+    with worlds(WorldSpec(datacenters, acl=AclSpec(), wan=WanLink(0.2))) as world:
+        link = Link(world)
+        link.mesh.primary.put(RELAYS_PATH, {"Relays": ["dc3"]})
+        wait_for_route(world, "dc2", "dc1", "dc1")
+        with link.cut(BOTH_WAYS):
+            wait_for_route(world, "dc2", "dc1", "dc3")
+            for name in CALLS:
+                link.web.reaches(name, name, 30)
+            with link.open_connection() as call_again:
+                link.network.shape_wan(WanLink(0.2, loss=0.01))
+                for _ in range(100):
+                    call_again()
 
 
 @pytest.mark.soak

@@ -82,6 +82,11 @@ class Triangle:
         while await next_hop(self.addresses[source], "c", "consul", EVERYBODY, clock() + 30) != hop:  # noqa: ASYNC110
             await asyncio.sleep(0.02)
 
+    async def has_checked(self, name: str) -> None:
+        """Waits until no cluster of a gateway waits for its first checks."""
+        while "clusters: 0" not in await self.envoys[name].admin_get("/stats?filter=warming"):  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
     async def calls(self) -> list[Client]:
         context = self.backend.client_context
         return [await connect_when_ready(self.addresses["a"], context, name) for name in NAMES]
@@ -167,15 +172,20 @@ async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated
     for name in "ab":
         triangle.configure(name, EVERYBODY)
         await triangle.takes("c", name)
+        await triangle.has_checked(name)
     monkeypatch.setattr(relays, "CHECK_INTERVAL_S", 3600)
     monkeypatch.setattr(Topology, "next_hops", _relay_first)
     for name, other in itertools.permutations("ab"):
         triangle.configure(name, EVERYBODY)
         await triangle.takes(other, name)
+        await triangle.has_checked(name)
     triangle.envoys["c"].process.kill()
     triangle.envoys["c"].process.wait()
     before, context = await triangle.dials(), triangle.backend.client_context
-    calls = [connect(triangle.addresses[name], context, NAMES[1]) for name in "ab" * 10]
+    calls = [
+        asyncio.wait_for(connect(triangle.addresses[name], context, NAMES[1]), 5)
+        for name in "ab" * 10
+    ]
     assert all(
         isinstance(end, OSError) for end in await asyncio.gather(*calls, return_exceptions=True)
     )

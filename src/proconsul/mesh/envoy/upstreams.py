@@ -79,7 +79,7 @@ class ResolvedUpstream(Struct, frozen=True):
     targets: Mapping[str, UpstreamTarget]
     config: Mapping[str, Any] | None = None
     may_detour: bool = False
-    """True if pooled connections could stay on a relay after the direct link has returned."""
+    """True if calls may pass a relay, and so cross two links."""
 
     @property
     def is_plain(self) -> bool:
@@ -163,8 +163,10 @@ def _add_stage(
     targets, resolver = stages[0], node.resolver or DiscoveryResolver()
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
     has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
+    may_detour = upstream.may_detour and any(target.is_routed_by_sni for target in targets)
     is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
-    hurried_s = max(FAILOVER_TIMEOUT_S, *(4 * target.round_trip_ms / 1000 for target in targets))
+    shortest_s = FAILOVER_TIMEOUT_S * (2 if may_detour else 1)
+    hurried_s = max(shortest_s, *(4 * target.round_trip_ms / 1000 for target in targets))
     cluster = _Cluster(
         name=name,
         statistics=_statistics(name, upstream.chain, resolver, targets),
@@ -184,7 +186,7 @@ def _add_stage(
         config=upstream.config,
         is_plain=upstream.is_plain,
         balancer=node.load_balancer or None,
-        may_detour=upstream.may_detour,
+        may_detour=may_detour,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -249,7 +251,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         idle = clusters.duration(PING_AFTER_S)
         pings = KeepaliveSettings(connection_idle_interval=idle, timeout=cluster.connect_timeout)
         clusters.use_http2(cluster, pings)
-    if wanted.may_detour:
+    if wanted.may_detour and wanted.protocol != "tcp":
         relays.renew_connections(cluster)
     _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
     clusters.set_limits(cluster, settings.block("limits"))

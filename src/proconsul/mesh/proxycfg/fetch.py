@@ -342,10 +342,10 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
 
 
 async def with_detours(query: ProxyQuery) -> frozenset[str]:
-    """Returns the datacenters to which our gateways have more than one route."""
+    """Returns the datacenters that our gateways may reach through a relay."""
     query.make_optional()
     return frozenset(
-        name for name, row in (await remote_datacenters(query)).items() if len(row.next_hops) > 1
+        name for name, row in (await remote_datacenters(query)).items() if {*row.next_hops} - {name}
     )
 
 

@@ -82,7 +82,7 @@ class Upstreams:
                 renamed[key] = replace(target, name=name)
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
-        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(chain, targets))
+        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(targets))
 
     def local_instances(self, service: str) -> fetch.Instances:
         """Returns the proxies in this datacenter that accept calls for a service."""
@@ -142,15 +142,13 @@ class Upstreams:
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
         targets = {name: self._target(target, found)}
-        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(chain, targets))
+        return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(targets))
 
-    def _may_detour(
-        self, chain: chains.CompiledDiscoveryChain, targets: dict[str, UpstreamTarget]
-    ) -> bool:
+    def _may_detour(self, targets: dict[str, UpstreamTarget]) -> bool:
         remote = {row.datacenter for row in targets.values() if row.is_routed_by_sni} - {
             self._datacenter
         }
-        if not remote or chain.protocol == "tcp":
+        if not remote:
             return False
         return not remote.isdisjoint(self._inputs.get(fetch.with_detours) or ())
 
