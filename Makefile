@@ -121,9 +121,11 @@ sim: setup
 	PROCONSUL_SIM_RUNS=$(RUNS) PROCONSUL_SIM_SEED=$(SEED) \
 	  $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
 
+# A third as many follow with relays, whose seeds begin at 100000000
 HISTORIES ?= 300
 histories: setup
-	PYTHONHASHSEED=1 $(BIN)/python -m tests.support.histories $(SEED)+$(HISTORIES) $(ARGS)
+	PYTHONHASHSEED=1 $(BIN)/python -m tests.support.histories $(SEED)+$(HISTORIES) \
+	  $$((100000000 + $(SEED)))+$$(($(HISTORIES) / 3)) $(ARGS)
 
 lint: lint-python lint-types lint-async lint-console
 

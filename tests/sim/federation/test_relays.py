@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
+from tests.support.histories.routes import Setting
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -30,3 +33,67 @@ def test_spokes_call_each_other_through_the_hub(federation: Federation, hub: lis
     federation.until(lambda: web.calls(api), 20)
     federation.cut_link("dc1", "dc3", both=False)
     assert not web.calls(api)
+
+
+def _all_have(federation: Federation, relays: str, spokes: str) -> bool:
+    expected = Setting(tuple(relays.split()), tuple(spokes.split()))
+    assert {Setting.of(server) for server in federation.machines.values()} == {expected}
+    return federation.is_connected()
+
+
+def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: Federation) -> None:
+    (a1,) = federation.add_datacenter("dc1", a1=BOTH)
+    snapshot = federation.snapshot("dc1")
+    federation.set_relays("dc1")
+    machines = [a1, *federation.add_spoke("dc2", b1=BOTH), *federation.add_spoke("dc3", c1=BOTH)]
+    a1.run(f"snapshot restore {snapshot}")
+    for machine in machines:
+        machine.power_off()
+    for machine in machines:
+        machine.power_on()
+    federation.until(lambda: _all_have(federation, "dc1", "dc2 dc3"), 45)
+
+
+def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
+    federation: Federation, hub: list[Machine]
+) -> None:
+    for machine in hub[:2]:
+        machine.move_gateway()
+        federation.until(federation.is_connected, 30)
+
+
+def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
+    federation: Federation, hub: list[Machine]
+) -> None:
+    output = federation.until(lambda: federation.promote("dc2"))
+    assert "the loss of dc1 would cut all others off" in " ".join(output.split())
+    federation.add_spoke("dc4", d1=BOTH)
+    assert _all_have(federation, "dc1", "dc2 dc3 dc4")
+
+
+def test_a_forced_promotion_says_how_to_replace_the_only_relay(
+    federation: Federation, hub: list[Machine]
+) -> None:
+    a1, b1, c1 = hub
+    a1.power_off()
+    output = " ".join(federation.promote("dc2", force=True).split())
+    assert "cuts dc3 off from dc2" in output
+    federation.relays.add("dc2")
+    b1.run(re.findall(r"open the links to dc2, and run `proconsul (.*?)`", output)[0])
+    federation.until(lambda: c1.put("/v1/acl/policy", {"Name": "global"}), 30)
+    a1.power_on()
+    federation.until(lambda: _all_have(federation, "dc2", "dc3"), 45)
+
+
+def test_the_successor_of_a_removed_relay_is_no_relay(
+    federation: Federation, hub: list[Machine]
+) -> None:
+    federation.set_relays("dc2")
+    federation.relays = {"dc2"}
+    federation.until(lambda: _all_have(federation, "dc2", "dc3"), 15)
+    assert "CUTS OFF dc3" in hub[0].run("federation remove -dry-run dc2")
+    assert "CUTS OFF dc3" in hub[0].try_run("federation remove dc2").output
+    del federation.machines["b1"]
+    federation.spokes.clear()
+    federation.add_datacenter("dc2", b2=BOTH)
+    federation.until(lambda: _all_have(federation, "", ""), 30)

@@ -26,6 +26,9 @@ WEIGHTS = {
 LATER_WEIGHTS = {"change_roles": 4, "replace": 4, "withdraw": 2, "rotate_gossip": 2}
 LATER_SEEDS = 1000
 """From this seed on, histories also have those steps, and use `services add`."""
+RELAY_WEIGHTS = {"relays": 5, "spoke": 3, "no_spoke": 2, "cut_link": 12}
+RELAY_SEEDS = 100_000_000
+"""From this seed on, histories have those steps too, and begin with relays and three or four datacenters."""
 FAULTS = ("force", "power_off", "lose_state", "lose_disk", "fill_disk", "cut", "jump")
 PAUSES_S = (0, 1, 1, 5, 5, 5, 15, 40)
 JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
@@ -35,6 +38,7 @@ JUMPS_H = (-4800, -48, -1, 1, 100, 4800, 4800)
 class History:
     seed: int
     shapes: tuple[str, ...]
+    """Each may end with ":relay" or ":spoke"."""
     steps: tuple[str, ...]
     """Each ends with the seconds that pass after it, as in "cut dc1 b2 +5"."""
 
@@ -50,20 +54,28 @@ class History:
     def layout(self) -> dict[str, dict[str, str]]:
         """Returns the roles by datacenter and machine."""
         return {
-            f"dc{number}": {f"{letter}{n}": roles for n, roles in enumerate(SHAPES[shape], 1)}
-            for number, (letter, shape) in enumerate(zip("abc", self.shapes, strict=False), 1)
+            f"dc{number}": {
+                f"{letter}{n}": roles for n, roles in enumerate(SHAPES[shape.partition(":")[0]], 1)
+            }
+            for number, (letter, shape) in enumerate(zip("abcd", self.shapes, strict=False), 1)
         }
+
+    def declared(self, kind: str) -> list[str]:
+        """Returns the datacenters that begin as a "relay", or as a "spoke"."""
+        return [f"dc{n}" for n, shape in enumerate(self.shapes, 1) if shape.endswith(f":{kind}")]
 
 
 def datacenter_of(machine: str) -> str:
-    return f"dc{'abc'.index(machine[0]) + 1}"
+    return f"dc{'abcd'.index(machine[0]) + 1}"
 
 
 def generate(seed: int, length: int = 12) -> History:
     rng = random.Random(seed)
     shapes = tuple(rng.choices(list(SHAPES), (3, 3, 3, 2, 1), k=rng.choice((2, 2, 3))))
     weights = WEIGHTS | (LATER_WEIGHTS if seed >= LATER_SEEDS else {})
-    generator = _Generator(rng, History(seed, shapes, ()).layout())
+    if seed >= RELAY_SEEDS:
+        shapes, weights = _shapes_with_relays(rng), weights | RELAY_WEIGHTS
+    generator = _Generator(rng, History(seed, shapes, ()))
     steps: list[str] = []
     while len(steps) < length:
         if step := generator.step(weights):
@@ -71,12 +83,23 @@ def generate(seed: int, length: int = 12) -> History:
     return History(seed, shapes, tuple(steps))
 
 
+def _shapes_with_relays(rng: random.Random) -> tuple[str, ...]:
+    shapes = rng.choices(list(SHAPES), (12, 2, 5, 2, 1), k=rng.choice((3, 3, 3, 4)))
+    relays = rng.sample(range(len(shapes)), rng.choice((1, 2, 2)))
+    return tuple(
+        shape + (":relay" if n in relays else rng.choice(("", ":spoke")))
+        for n, shape in enumerate(shapes)
+    )
+
+
 class _Generator:
     """Tracks what the federation would be if all steps succeeded, so that most of them make sense."""
 
-    def __init__(self, rng: random.Random, layout: dict[str, dict[str, str]]) -> None:
+    def __init__(self, rng: random.Random, start: History) -> None:
         self._rng, self._primary, self._faults = rng, "dc1", 0
-        self._machines = {name: list(machines) for name, machines in layout.items()}
+        self._machines = {name: list(machines) for name, machines in start.layout().items()}
+        self._relays, self._has_relays = start.declared("relay"), start.seed >= RELAY_SEEDS
+        self._spokes = start.declared("spoke")
         self._serial = max(map(len, SHAPES.values()))
 
     def step(self, weights: dict[str, int]) -> str:
@@ -97,9 +120,16 @@ class _Generator:
         target = choice((datacenter, machine))
         if kind in ("promote", "force", "remove") and datacenter == self._primary:
             return None
+        if kind in RELAY_WEIGHTS:
+            return self._route_arguments(kind, datacenter)
         match kind:
             case "invite":
-                return self._new_machine(), choice(("server", "gateway", "client"))
+                is_spoke = self._has_relays and not all(self._machines.values()) and choice((0, 1))
+                return (
+                    self._new_machine(),
+                    choice(("server", "gateway", "client")),
+                    *["-spoke"] * is_spoke,
+                )
             case "change_roles":
                 return machine, choice(("server", "gateway", "client", "server,gateway"))
             case "promote" | "force":
@@ -119,10 +149,28 @@ class _Generator:
             "jump": (choice((target, "all")), choice(JUMPS_H)),
         }.get(kind, ())
 
+    def _route_arguments(self, kind: str, datacenter: str) -> tuple[object, ...] | None:
+        rng, names = self._rng, [name for name, machines in self._machines.items() if machines]
+        relays = {*self._relays} & {*names}
+        match kind:
+            case "relays":
+                self._relays = rng.sample(names, min(len(names), rng.choice((0, 1, 1, 2, 2, 2, 3))))
+                return tuple(self._relays)
+            case "spoke" if relays and datacenter not in relays:
+                self._spokes.append(datacenter)
+                return (datacenter,)
+            case "no_spoke" if self._spokes:
+                return (self._spokes.pop(),)
+            case "cut_link" if len(names) > 1:
+                pair = rng.sample(names, 2)
+                if relays - {*pair} or rng.random() < 0.3:  # It prefers links that have a detour.
+                    return *pair, rng.choice(("one-way", "both")), rng.choice(("brief", "lasting"))
+        return None
+
     def _new_machine(self) -> str:
         """Prefers to bring a removed datacenter back."""
         removed = [name for name, machines in self._machines.items() if not machines]
         datacenter = self._rng.choice(removed or list(self._machines))
         self._serial += 1
-        self._machines[datacenter].append(f"{'abc'[int(datacenter[-1]) - 1]}{self._serial}")
+        self._machines[datacenter].append(f"{'abcd'[int(datacenter[-1]) - 1]}{self._serial}")
         return self._machines[datacenter][-1]

@@ -64,6 +64,8 @@ class Ledger:
         """The new roles of machines whose change has an unknown outcome."""
         self.starting_empty: set[Machine] = set()
         """The successors of only servers, until they are enrolled."""
+        self.knows_setting: set[Machine] = set()
+        """The servers that must have the latest relays and spokes."""
         self._serials = count(1)
 
     @property
@@ -108,6 +110,7 @@ class Ledger:
 
     def forget_copy(self, server: Machine) -> None:
         """Notes that a server's copy of the membership record is gone."""
+        self.knows_setting.discard(server)
         for expulsion in self.expulsions:
             expulsion.witnesses.discard(server)
         for witnesses in self.withdrawn.values():

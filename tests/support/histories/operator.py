@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import count
 from typing import Any
 
 from proconsul.domain.federation.remedies import GONE, NO_HELP, UNHEARD
 from tests.support.histories.ledger import Expulsion, Ledger, Snapshot
+from tests.support.histories.routes import Routes
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
@@ -26,6 +27,7 @@ class Operator:
     def __init__(self, ledger: Ledger, service: type[Service]) -> None:
         self._service = service
         self._ledger, self._federation = ledger, ledger.federation
+        self.routes = Routes(ledger)
         self._serials = count(1)
         self._rebuilt: set[str] = set()
         self._outdated: dict[str, Snapshot] = {}
@@ -54,8 +56,9 @@ class Operator:
 
     def expel(self, expulsion: Expulsion) -> None:
         server = self._federation.server()
-        result = server.try_run(expulsion.command)
-        assert result.status in (0, UNCONFIRMED), result.output
+        with self.routes.changing() if expulsion.is_removal else nullcontext():
+            result = server.try_run(expulsion.command)
+            assert result.status in (0, UNCONFIRMED), result.output
         expulsion.witnesses = {self._federation.leader(server.datacenter)}
 
     def finish_expulsions(self, datacenter: str = "") -> None:
@@ -105,6 +108,7 @@ class Operator:
         """Tries all outstanding work once, and returns why some of it failed."""
         problems = []
         for work in self._outstanding():
+            self.routes.repair_links()
             try:
                 work()
             except AssertionError as error:

@@ -8,9 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from tests.support.histories import invariants
-from tests.support.histories.generator import FAULTS, LATER_SEEDS, History
+from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, History
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.steps import Steps
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.services import AddedService, Service
@@ -35,6 +36,10 @@ class Outcome:
     refused: int = 0
     """The number of steps that were refused or impossible."""
     remedies: list[str] = field(default_factory=list)
+    switches: int = 0
+    """How many failures of links hit a working federation, so that their detours were timed."""
+    lasting: int = 0
+    """How many directions of links were still broken when all invariants held."""
 
     def report(self) -> str:
         replay = f"Replay: python -m tests.support.histories '{self.history}'"
@@ -50,6 +55,8 @@ def play(history: History) -> Outcome:
             for step in history.steps:
                 run.take(step)
             run.finish()
+            if history.seed >= RELAY_SEEDS:
+                run.repair_last_links()
             assert not federation.journal.crashes, federation.journal.crashes[0]
         except AssertionError as error:
             outcome.failure, outcome.warnings = (
@@ -74,7 +81,7 @@ class _Run:
             self._ledger, AddedService if outcome.history.seed >= LATER_SEEDS else Service
         )
         self._steps = Steps(self._ledger, self._operator)
-        self._has_faults = False
+        self._has_faults, self._routes = False, self._operator.routes
         outcome.remedies = self._operator.remedies
 
     def _note(self, text: str) -> None:
@@ -83,12 +90,19 @@ class _Run:
 
     def build(self) -> None:
         """Each datacenter gets two snapshots: from before the next one joined, and with all services."""
-        for datacenter, roles in self._outcome.history.layout().items():
+        history, federation, relays = self._outcome.history, self._federation, []
+        for datacenter, roles in history.layout().items():
             self._note(f"{datacenter}: {roles}")
-            self._federation.add_datacenter(datacenter, **roles)
+            is_spoke = relays and datacenter in history.declared("spoke")
+            (federation.add_spoke if is_spoke else federation.add_datacenter)(datacenter, **roles)
             self._ledger.save(datacenter)
+            if datacenter in history.declared("relay"):
+                relays.append(datacenter)
+                self._steps.relays(*relays)
         self._operator.deploy_services()
         self._federation.server().run("intention create web api")
+        for datacenter in history.declared("spoke"):
+            self._steps.spoke(datacenter)
         self._ledger.start_writes()
         self._federation.sleep(SPREAD_S)
         for datacenter in self._ledger.datacenters:
@@ -98,13 +112,27 @@ class _Run:
         kind, *arguments, pause_s = step.split()
         self._note(step)
         self._has_faults = kind in FAULTS or (self._has_faults and kind != "repair")
+        is_timed = kind == "cut_link" and self._is_working()
         if refusal := _problem(getattr(self._steps, kind), *arguments):
             self._outcome.refused += 1
             self._note(f"    refused: {' '.join(refusal.split()):.400}")
+        if is_timed and self._routes.all_have_routes():
+            self._federation.sleep(SWITCH_S)
+            problem = _problem(self._routes.traffic_flows)
+            assert not problem, f"{SWITCH_S} s after a link failed, {problem}"
+            self._outcome.switches += 1
         self._attack()
         self._ledger.start_writes()
         self._federation.sleep(float(pause_s))
         self._note_agreement()
+        self._routes.adjust_firewalls()
+        self._routes.streams_keep_to_routes()
+
+    def _is_working(self) -> bool:
+        routes = self._routes
+        if self._has_faults or not routes.all_have_routes():
+            return False
+        return not (_problem(routes.setting_holds) or _problem(routes.traffic_flows))
 
     def _attack(self) -> None:
         """A server that knows of an expulsion enforces it at every moment, also right after a restore."""
@@ -151,6 +179,19 @@ class _Run:
                 raise AssertionError(f"no remedy helps: {problem}\n{status.removeprefix(problem)}")
             rounds += 1
 
+    def repair_last_links(self) -> None:
+        self._note(f"the last links are repaired: {sorted(self._routes.lasting)}")
+        self._outcome.lasting = len(self._routes.lasting)
+        self._federation.heal()
+
+        def has_returned() -> bool:
+            self._routes.traffic_is_direct()
+            invariants.status_is_green(self._ledger)
+            return True
+
+        self._federation.until(has_returned, RETURN_S)
+        self._routes.streams_keep_to_routes()
+
     def _wait_until_healthy(self) -> str:
         """Returns the problem that remains, or ""."""
         federation, started = self._federation, self._federation.now
@@ -166,6 +207,7 @@ class _Run:
         disagreement = _problem(self._learn_primary)
         assert not unfinished, f"a runbook fails: {unfinished[0]}"
         assert not disagreement, disagreement
+        self._routes.setting_holds()
         invariants.machines_work(ledger)
         invariants.rotation_ends(ledger)
         invariants.writes_survive(ledger)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from proconsul.pki.agent_ca import new_key
 from tests.support.histories.generator import datacenter_of
@@ -24,13 +24,18 @@ class Steps:
 
     # -- operations
 
-    def invite(self, name: str, roles: str) -> None:
+    def invite(self, name: str, roles: str, spoke: str = "") -> None:
         """Adds a machine, or brings a removed datacenter back. A repair finishes an interrupted setup."""
         federation, datacenter = self._federation, datacenter_of(name)
         if not federation.of(datacenter):
             self._operator.finish_expulsions(datacenter)
             roles = "server,gateway"
-        invitation = federation.invite(datacenter, "-role " + roles.replace(",", " -role "))
+        with self._operator.routes.changing() if spoke else nullcontext():
+            invitation = federation.invite(
+                datacenter, f"{spoke} -role " + roles.replace(",", " -role ")
+            )
+        if spoke:
+            federation.spokes.add(datacenter)
         self._operator.enrol(federation.machine(datacenter, name, roles), invitation)
 
     def revoke(self, name: str) -> None:
@@ -100,6 +105,15 @@ class Steps:
             f"machines withdraw {machine.datacenter}/{name} {service.name}"
         )
         ledger.withdrawn[service] = {self._federation.leader(primary)}
+
+    def relays(self, *datacenters: str) -> None:
+        self._operator.routes.set_relays(*datacenters)
+
+    def spoke(self, datacenter: str) -> None:
+        self._operator.routes.set_spoke(datacenter, is_spoke=True)
+
+    def no_spoke(self, datacenter: str) -> None:
+        self._operator.routes.set_spoke(datacenter, is_spoke=False)
 
     def rotate_gossip(self) -> None:
         self._federation.server().run("keyring -rotate")
@@ -185,6 +199,12 @@ class Steps:
 
     def cut(self, source: str, target: str) -> None:
         self._federation.cut(self._select(source), self._select(target))
+
+    def cut_link(self, source: str, target: str, directions: str, duration: str) -> None:
+        links = [(source, target), (target, source)][: 1 + (directions == "both")]
+        self._federation.broken_links.update(links)
+        if duration == "lasting":
+            self._operator.routes.lasting.update(links)
 
     def move_gateway(self, datacenter: str) -> None:
         for machine in self._select(datacenter):

@@ -173,10 +173,12 @@ class Federation:
     def add_spoke(self, datacenter: str, **roles: str) -> list[Machine]:
         """Invites a datacenter whose firewall lets only the relays through, and waits until all reach it."""
         self.spokes.add(datacenter)
-        machines = [self.add(datacenter, name, role) for name, role in roles.items()]
+        for name, role in roles.items():
+            machine = self.machine(datacenter, name, role)
+            self.join(machine, self.invite(datacenter, f"-spoke -uses 1 -role {role}"))
         self.until(lambda: self.has_all_voters(datacenter))
         self.until(self.is_connected)
-        return machines
+        return self.of(datacenter)
 
     def is_connected(self) -> bool:
         """Returns True if each datacenter can write to every other. Raises `AssertionError` otherwise."""
@@ -209,7 +211,6 @@ class Federation:
 
     def invite(self, datacenter: str, options: str = "") -> str:
         """Returns the line of a new invitation."""
-        options += " -spoke" * (datacenter in self.spokes - self.relays)
         result = self.server().try_run(f"federation invite {options} {datacenter}")
         has_state = any((server.data / "raft").exists() for server in self.servers(datacenter))
         if "add -servers 1" in result.output and not has_state:

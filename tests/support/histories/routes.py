@@ -1,0 +1,171 @@
+"""Relays, spokes and links in a history: what the operator does about them, and what must hold.
+
+The rules are those of docs/how-to/relays.md. They do not use the product's `Topology`, which they check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import permutations
+from typing import NamedTuple
+
+from tests.support.histories.ledger import Ledger
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.network import WAN_DELAY_S, Trail
+
+SWITCH_S, RETURN_S = 10, 60
+"""How long traffic may take to leave a broken link, and to return to a repaired one."""
+
+
+class Setting(NamedTuple):
+    relays: tuple[str, ...] = ()
+    spokes: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, server: Machine) -> Setting:
+        """Reads the server's own copy, which works without a leader and a primary."""
+        assert hasattr(getattr(server.running.get("agent"), "program", None), "_agent"), (
+            f"{server} is down"
+        )
+        topology = server.agent.core.server.context.membership.current.roles.topology
+        return cls(topology.relays, topology.spokes)
+
+    def is_direct(self, *pair: str) -> bool:
+        return not {*pair} & {*self.spokes} or bool({*pair} & {*self.relays})
+
+
+class Routes:
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger, self._federation = ledger, ledger.federation
+        self._named: set[str] = set()
+        """The datacenters that an operator has ever named as relays."""
+        self._promised = Setting()
+        """It must prevail as long as one of `ledger.knows_setting` has its disk."""
+        self.lasting: set[tuple[str, str]] = set()
+        """The broken links that a repair leaves alone, as long as every pair has a route."""
+
+    @property
+    def _servers(self) -> list[Machine]:
+        return [machine for machine in self._ledger.machines if machine.is_server]
+
+    # -- the operator
+
+    @contextmanager
+    def changing(self) -> Iterator[None]:
+        """Surrounds a command that may change the setting. If servers disagreed before, any copy may win."""
+        ledger, federation, has_agreed = self._ledger, self._federation, False
+        with suppress(AssertionError):
+            has_agreed = len(set(map(Setting.of, self._servers))) == 1
+        ledger.knows_setting = set()
+        yield
+        if has_agreed and self._named:
+            leader = federation.leader(federation.primary)
+            self._promised, ledger.knows_setting = Setting.of(leader), {leader}
+
+    def set_relays(self, *names: str) -> None:
+        self._named.update(names)
+        if not names:
+            self._federation.spokes.clear()
+        with self.changing():
+            self._federation.set_relays(*names)
+
+    def set_spoke(self, name: str, *, is_spoke: bool) -> None:
+        federation = self._federation
+        if not is_spoke:
+            federation.spokes.discard(name)
+        with self.changing():
+            federation.server().run(f"federation relays -{'' if is_spoke else 'no-'}spoke {name}")
+        if is_spoke:
+            federation.spokes.add(name)
+
+    def adjust_firewalls(self) -> None:
+        """Opens the links that the primary's setting needs, and closes others once all servers have it."""
+        federation = self._federation
+        with suppress(AssertionError):
+            setting = Setting.of(federation.server())
+            federation.relays |= {*setting.relays}
+            federation.spokes &= {*setting.spokes}
+            self.setting_holds()
+            federation.relays, federation.spokes = {*setting.relays}, {*setting.spokes}
+
+    def repair_links(self) -> None:
+        """Repairs lasting failures, too, until every pair has a route."""
+        self.adjust_firewalls()
+        self._federation.broken_links = set(self.lasting)
+        while self.lasting and not self.all_have_routes():
+            self.lasting.remove(min(self.lasting))
+            self._federation.broken_links = set(self.lasting)
+
+    def all_have_routes(self) -> bool:
+        names, setting, works = self._ledger.datacenters, self._promised, self._federation.has_link
+        with suppress(AssertionError):
+            setting = Setting.of(self._federation.server())
+        return all(
+            (setting.is_direct(a, b) and works(a, b))
+            or any(works(a, by) and works(by, b) for by in {*setting.relays} & {*names} - {a, b})
+            for a, b in permutations(names, 2)
+        )
+
+    # -- invariants
+
+    def setting_holds(self) -> None:
+        """All servers have the same relays and spokes, and only a command has changed them."""
+        ledger, copies = self._ledger, {server: Setting.of(server) for server in self._servers}
+        setting, *others = set(copies.values())
+        assert not others, f"no single setting of relays: {copies}"
+        assert setting == self._promised or not ledger.knows_setting, (
+            f"{self._promised} became {setting}"
+        )
+        self._promised, ledger.knows_setting = setting, {*copies}
+
+    def streams_keep_to_routes(self) -> None:
+        """No stream, not even a check, loops or is forwarded by a third datacenter that was never named."""
+        for trail in self._federation.network.trails:
+            assert len({*trail.gateways}) == len(trail.gateways), f"a loop: {trail}"
+            assert trail.transits <= 1, f"more than one transit: {trail}"
+            assert _crossed(trail) <= self._named, (
+                f"a stream crosses a datacenter that is no relay: {trail}"
+            )
+
+    def traffic_flows(self) -> None:
+        """Calls and writes pass between all datacenters at the first attempt, and a policy is replicated."""
+        federation = self._federation
+        self._call_all()
+        assert federation.is_connected()
+        name = f"probe{federation.now * 1000:.0f}"
+        federation.server().put("/v1/acl/policy", {"Name": name})
+
+        def is_replicated() -> bool:
+            return all(server.get(f"/v1/acl/policy/name/{name}?stale") for server in self._servers)
+
+        federation.until(is_replicated, 3)
+
+    def traffic_is_direct(self) -> None:
+        """New calls take their first choice. So do RPCs on pooled connections, as their duration shows."""
+        federation, setting = self._federation, self._promised
+        started = federation.network.kernel.now
+        self._call_all()
+        for trail, seen_at in federation.network.trails.items():
+            pair = trail.origin.datacenter, trail.gateways[-1].datacenter
+            if seen_at > started and trail.name.startswith("api.") and _crossed(trail):
+                allowed = () if setting.is_direct(*pair) else setting.relays[:1]
+                assert _crossed(trail) == {*allowed}, f"a call still takes a detour: {trail}"
+        for a, b in permutations(self._ledger.datacenters, 2):
+            for server in federation.servers(a) if setting.is_direct(a, b) else ():
+                fastest_s = min(self._round_trip_s(server, b) for _ in range(4))
+                assert fastest_s < 4 * WAN_DELAY_S, f"RPCs of {server} to {b} still take a detour"
+
+    def _round_trip_s(self, server: Machine, datacenter: str) -> float:
+        started = self._federation.now
+        server.get(f"/v1/status/leader?dc={datacenter}")
+        return self._federation.now - started
+
+    def _call_all(self) -> None:
+        for (web, _), (_, api) in permutations(self._ledger.services.values(), 2):
+            assert web.calls(api), f"{web.label} does not reach {api.label}"
+
+
+def _crossed(trail: Trail) -> set[str]:
+    """Returns the datacenters that have forwarded a stream of another one to a further gateway."""
+    return {gateway.datacenter for gateway in trail.gateways[:-1]} - {trail.origin.datacenter}
