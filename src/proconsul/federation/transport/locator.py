@@ -93,6 +93,8 @@ class GatewayLocator:
         """The last gateways that each datacenter had, by datacenter. Used only for explanations."""
         self._with_gateways: frozenset[str] = frozenset()
         self._failed: dict[tuple[Address, str], float] = {}
+        self._bypassed: set[str] = set()
+        """The datacenters to which connections may be open that do not pass our own gateways."""
         self._replication_failures = 0
         self._is_leader = False
         self._logged = ""
@@ -171,8 +173,18 @@ class GatewayLocator:
 
     def worked(self, gateway: Gateway, datacenter: str) -> None:
         """Reports that a dial through `gateway` towards `datacenter` succeeded."""
+        if gateway.source is not GatewaySource.CATALOG:
+            self._bypassed.add(datacenter)
         if self._failed.pop((gateway.address, datacenter), None) is not None:
             log.info("mesh gateway %s works again towards %s", gateway, datacenter)
+
+    def end_bypass(self, gateway: Gateway, datacenter: str) -> bool:
+        """Reports that a local gateway has a route. Returns True if connections should move back to it."""
+        if datacenter not in self._bypassed or not self.in_normal_state:
+            return False
+        self._bypassed.discard(datacenter)
+        self.worked(gateway, datacenter)
+        return True
 
     # -- queries of the dialer and of the status report ----------------------------------
 

@@ -19,7 +19,7 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.topology import Topology
-from proconsul.federation.transport.locator import GatewayLocator, GatewaySource
+from proconsul.federation.transport.locator import Gateway, GatewayLocator, GatewaySource
 from proconsul.net import tcp
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
@@ -98,9 +98,14 @@ class RouteMonitor:
             self._hops,
             dict(zip(pairs, await run_concurrently("routes", probes), strict=True)),
         )
-        for name in {
-            pair[0] for pair, hop in self._hops.items() if hop and hop != before.get(pair, "")
-        }:
+        moved = {name for name, at in before.keys() - self._hops.keys() if before[name, at] != name}
+        for (name, at), hop in self._hops.items():
+            # While our gateway had no route, a server may have dialled a relay's gateway itself.
+            if hop and (
+                self._locator.end_bypass(Gateway(at), name) or hop != before.get((name, at))
+            ):
+                moved.add(name)
+        for name in moved:
             self._retire(name)
         self._report(topology)
 
