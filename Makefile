@@ -85,7 +85,7 @@ soak: PEERS_ARGS = --soak
 soak: setup peers
 	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
 	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist --timeout=300 -m soak tests/sim/federation tests/interop tests/e2e
-	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist -m "not soak" $(patsubst %,tests/e2e/test_%.py,restarts blackhole \
+	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist -m "not soak" $(patsubst %,tests/e2e/test_%.py,restarts blackhole detours \
 	  replaced_gateways gateways_change quorum_faults federation_migration mixed_deployments)
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py

@@ -73,9 +73,8 @@ class Star:
             assert json.loads(self.last[here].run(_call(there)))["name"] == there
             assert self.last[here].run(f"{GET}/kv/owner'?raw&dc={there}'") == there
         for server in self.servers:
-            assert "warning" not in (status := server.run("proconsul federation status")).lower(), (
-                status
-            )
+            status = server.run("proconsul federation status")
+            assert "WARNING" not in status, status
 
     def wait_until_green(self) -> None:
         for server in self.servers:

@@ -148,6 +148,9 @@ class ServerInMemory:
     def has_consul_servers(self) -> bool:
         return False
 
+    def runs_consul(self, _datacenter: str) -> bool:
+        return False
+
     def contact(self) -> tuple[bool, int]:
         return True, 5
 

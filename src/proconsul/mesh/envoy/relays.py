@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.base_pb2 import TransportSocket
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain, ListenerFilter
 from envoy.extensions.filters.http.router.v3.router_pb2 import Router
 from envoy.extensions.filters.listener.proxy_protocol.v3.proxy_protocol_pb2 import ProxyProtocol
@@ -81,12 +82,13 @@ def mark_detours(cluster: Cluster) -> None:
     A cluster needs this before it has any. Envoy gives new endpoints to the old version of a cluster, too,
     and uses that until the first checks of the new version have ended.
     """
-    plain = {"name": "envoy.transport_sockets.raw_buffer", "typed_config": pack(RawBuffer())}
+    plain = TransportSocket(
+        name="envoy.transport_sockets.raw_buffer", typed_config=pack(RawBuffer())
+    )
     marked = ProxyProtocolUpstreamTransport(config={"version": "V2"}, transport_socket=plain)
-    socket = {
-        "name": "envoy.transport_sockets.upstream_proxy_protocol",
-        "typed_config": pack(marked),
-    }
+    socket = TransportSocket(
+        name="envoy.transport_sockets.upstream_proxy_protocol", typed_config=pack(marked)
+    )
     cluster.transport_socket_matches.add(name="relay", transport_socket=socket).match.update(
         RELAY_MATCH
     )

@@ -1,0 +1,58 @@
+"""What a sidecar changes for an upstream whose calls may pass a relay. The time is virtual."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
+from proconsul.mesh.envoy.resources import CLUSTER
+from proconsul.rpc import methods
+from tests.support.proxy_support import chain_of, running_agent, sidecar_row
+from tests.unit.mesh.proxycfg.test_proxy_isolation import DB, TO_DB, sidecar
+
+GATEWAYS = [sidecar_row("gateway", host) for host in ("10.0.0.8", "10.0.0.9")]
+
+
+def through(*hops: str) -> c.DatacenterIndexedCheckServiceNodes:
+    return c.DatacenterIndexedCheckServiceNodes(
+        datacenter_nodes={"dc2": GATEWAYS}, next_hops={"dc2": hops}
+    )
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("routes", "protocol", "timeout_ms", "is_renewed"),
+    [
+        (through(), "http", 750, False),
+        (through("dc2"), "http", 750, False),
+        (through("dc2", "dc3"), "http", 1500, True),
+        (through("dc3"), "tcp", 1500, False),
+        (NoLeaderError(), "tcp", 750, False),
+        (PermissionDeniedError(), "tcp", 750, False),
+    ],
+)
+async def test_a_relay_doubles_the_connect_timeout_and_limits_the_age_of_http_connections(
+    routes: object, protocol: str, timeout_ms: int, is_renewed: bool
+) -> None:
+    redirect = from_map(
+        {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
+    )
+    defaults = from_map({"Kind": "service-defaults", "Name": "db", "Protocol": protocol})
+    chain = chain_of("db", redirect, defaults, mode="local")
+    async with running_agent() as agent:
+        agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
+        agent.servers.set("db.dc2", c.IndexedCheckServiceNodes(nodes=[DB]))
+        agent.servers.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=GATEWAYS))
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes)
+        seen = agent.serve(sidecar(TO_DB))
+        await asyncio.sleep(30)
+    (body,) = (row.body for name, row in seen[-1].of_type(CLUSTER).items() if "db." in name)
+    cluster = Cluster.FromString(body)
+    assert cluster.connect_timeout.ToMilliseconds() == timeout_ms
+    assert bool(cluster.typed_extension_protocol_options) == is_renewed
