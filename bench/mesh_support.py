@@ -159,6 +159,7 @@ class Stream:
 
     async def run(self, host: str, proxy_id: str, token: str = "", node_name: str = "") -> None:
         """Follows the agent until it is cancelled. With `node_name`, the proxy is one of the catalog."""
+        self._subscribed.clear()
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1),
                    ("grpc.enable_http_proxy", 0), ("grpc.initial_reconnect_backoff_ms", 100)]  # fmt: skip
         options.append(("grpc.http2.bdp_probe", 0))  # Envoy sends no such pings

@@ -25,6 +25,8 @@ from bench.proxies.workload import Mesh
 
 SERVER, CLIENT = "127.76.0.1", "127.76.0.2"
 CHANGES, PAUSE_S = 10, 1.0
+IDLE_PAUSES = 30
+"""This covers one round of keepalive pings."""
 PODS_PER_SERVICE = 5
 QUIET_CPU_S, SETTLE_S_MAX = 0.05, 60.0
 """Agents have finished their work if they use less CPU than this in a pause."""
@@ -79,19 +81,21 @@ async def _measure(
         }
         if not client:
             figures["a pod gets a token and starts"] = await cpu_s(lambda n: start([pods + n]))
-        figures["an idle second"] = await cpu_s(lambda _: asyncio.sleep(0))
+        figures["an idle second"] = await cpu_s(lambda _: asyncio.sleep(0), IDLE_PAUSES)
         figures["peak resident memory, MiB"] = sum(agent.memory_mib("VmHWM") for agent in agents)
         for envoy in mesh.envoys:
             envoy.cancel()
     return figures
 
 
-def _costs(program: beside.Program, kind: str, services: int, pods: int) -> dict[str, float]:
-    """Each service has an instance elsewhere, and the first `pods` get another one on the client."""
+def _costs(
+    program: beside.Program, kind: str, services: int, pods: int, *, replicas: bool
+) -> dict[str, float]:
+    """The first `pods` services start on the client. The others, or with `replicas` all, run elsewhere."""
     with ExitStack() as stack:
         agents = [_start(stack, program, host) for host in (SERVER, CLIENT)]
         mesh = Mesh(SERVER, services, is_transparent=kind == "transparent")
-        mesh.prepare(range(pods), others=range(services, 2 * services))
+        mesh.prepare(range(pods), others=range(services + (0 if replicas else pods), 2 * services))
         return uvloop.run(_measure(agents, mesh, pods, CLIENT))
 
 
@@ -120,6 +124,7 @@ def main() -> None:
     parser.add_argument("--only", choices=_MESHES, help="one half of `costs`")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the sizes of `costs`")
     parser.add_argument("--pods", type=int, nargs="+", default=[200, 1000, 3000], help="`sizing`")
+    parser.add_argument("--replicas", action="store_true", help="`costs` starts no new services")
     parser.set_defaults(alone=False, current=None)
     options = parser.parse_args()
     programs = {program.title(): program for program in beside.programs(options)}
@@ -130,7 +135,10 @@ def main() -> None:
         return
     for kind in [options.only] if options.only else _MESHES:
         services, pods = (round(size * options.scale) for size in _MESHES[kind])
-        columns = {title: _costs(row, kind, services, pods) for title, row in programs.items()}
+        columns = {
+            title: _costs(row, kind, services, pods, replicas=options.replicas)
+            for title, row in programs.items()
+        }
         _print_table(f"{services:,} services, {pods} sidecars, {kind} upstreams", columns)
 
 

@@ -9,12 +9,15 @@ import asyncio
 import http.client
 import json
 import random
+import sys
 from collections import defaultdict
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from typing import Any
+
+from grpc.aio import AioRpcError
 
 from bench import beside
 from bench.mesh_support import Stream, all_reach
@@ -110,7 +113,7 @@ class Mesh:
             await asyncio.to_thread(self._register, pod, client)
             self._streams[self._service(pod)].append(stream := Stream())
             host, node = (client, "") if client else (self._server, _node(pod))
-            envoy = stream.run(host, f"pod-{pod}-sidecar-proxy", self._tokens[pod], node)
+            envoy = _run_envoy(stream, host, f"pod-{pod}-sidecar-proxy", self._tokens[pod], node)
             self.envoys.append(group.create_task(envoy))
             started.append((pod, stream))
         for pod, stream in started:
@@ -133,6 +136,16 @@ class Mesh:
     async def add_service(self, turn: int) -> None:
         """Registers a service with a sidecar, which nobody may call."""
         await asyncio.to_thread(self._register, 100_000 + turn, name=f"new{turn}")
+
+
+async def _run_envoy(stream: Stream, host: str, proxy_id: str, token: str, node: str) -> None:
+    """Reconnects as Envoy does, and says so, because that adds to the costs."""
+    while True:
+        try:
+            await stream.run(host, proxy_id, token, node)
+        except (AioRpcError, asyncio.InvalidStateError) as error:
+            print(f"{proxy_id} reconnects: {' '.join(str(error).split())}", file=sys.stderr)
+        await asyncio.sleep(1)
 
 
 async def _receive(streams: Iterable[Stream], type_url: str, text: str) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import uuid
 from contextlib import nullcontext
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -90,7 +90,7 @@ class MeshInMemory:
     ) -> dict[str, ResourceSet]:
         """Starts a new control plane. Returns the newest resources of each proxy, which it keeps current."""
         http, newest = self.http, dict[str, ResourceSet]()
-        common = common_reads("dc1", http.tokens, http.forwarder.read_as) if shares else None
+        common = common_reads("dc1", cast("Any", http), http.forwarder) if shares else None
         leaves: Any = Servers()
         balancer: Any = SimpleNamespace(serving=lambda *_: nullcontext())
         queries = ProxyQueries("dc1", http.forwarder.call, leaves, scope, common)

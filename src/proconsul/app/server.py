@@ -212,7 +212,6 @@ class Server:
         self._forwarder = self._make_forwarder()
         self._forwarder.gate = self.recovery_gate.check if config.agent_ca.enabled else None
         self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
-        self.read_as = self._forwarder.read_as
         self.conditional_reads = ConditionalReads(
             self._forwarder,
             self.routes.request_limits,
@@ -240,6 +239,11 @@ class Server:
     def audit_with(self, audit: RpcAudit) -> None:
         """Records the requests that arrive on the server port. Call it before `start`."""
         self.context.audit, self._forwarder.interceptor = audit, audit.intercept
+
+    @property
+    def forwarder(self) -> Forwarder:
+        """Receives all RPCs of this server."""
+        return self._forwarder
 
     def _make_forwarder(self) -> Forwarder:
         config, identity = self.config, self.config.identity

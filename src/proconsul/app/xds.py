@@ -42,7 +42,7 @@ def start_xds(
         from proconsul.mesh.dataplane.common_reads import common_reads
 
         server, balancer = catalog
-        common = common_reads(queries.datacenter, server.acl, server.read_as)
+        common = common_reads(queries.datacenter, server.routes, server.forwarder)
         shared = ProxyQueries(queries.datacenter, queries.caller, queries.leaves, scope, common)
         remote = CatalogSource(environment, shared, server.store, server.acl, balancer)
         settings = XdsConfig(acls=settings.acls, catalog_proxies=server.store.catalog.count_proxies)

@@ -7,16 +7,16 @@ which is checked at each use. With any other token it sends its own queries, whi
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Coroutine
 from typing import Any
 
-from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import DENY, READ, PolicyRules, Resource, Rule
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.mesh_instances import mesh_instances
 from proconsul.mesh.proxycfg.queries import CommonReads, QueryKey
+from proconsul.rpc.forward import Forwarder, Forwarding
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.util.errors import ProconsulError
 
 _CATALOG_RULES = PolicyRules(
@@ -28,23 +28,31 @@ _OF_THIS_DATACENTER = frozenset({
 })  # fmt: skip
 """Any server answers these queries, and further permissions do not change their results."""
 _DATACENTER_ARGUMENT: dict[object, int] = {fetch.instances: 1, fetch.mesh_gateways: 0}
-"""The same holds for these, unless they go to another datacenter, where a token has other permissions."""
+"""The same holds for these, unless this argument names another datacenter."""
 
 
-def common_reads(
-    datacenter: str, tokens: TokenResolver, read_as: Callable[..., Any]
-) -> CommonReads:
-    """`read_as(authorizer, method, request)` reads the state of the server that `tokens` belongs to."""
+def common_reads(datacenter: str, server: Forwarding, forwarder: Forwarder) -> CommonReads:
+    """Returns the shared reads of a server in `datacenter`."""
+    reader = Authorizer(_CATALOG_RULES, default_allow=False)
 
-    def covers(key: QueryKey) -> bool:
-        place = _DATACENTER_ARGUMENT.get(key.fetch)
-        is_local = place is not None and key.arguments[place] == datacenter
-        if not (is_local or key.fetch in _OF_THIS_DATACENTER):
-            return False
+    def call(
+        method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
+        if getattr(request, method.datacenter_field) == datacenter:
+            return forwarder.read_as(reader, method, request)
+        return forwarder.call(method, request)
+
+    def token_for(key: QueryKey) -> str | None:
+        token, place = key.token or "", _DATACENTER_ARGUMENT.get(key.fetch)
+        if place is None and key.fetch not in _OF_THIS_DATACENTER:
+            return token
         try:
-            authorizer = tokens.known(key.token or "")
+            authorizer = server.resolve_token(token)
         except ProconsulError:
-            return False
-        return authorizer is not None and authorizer.reads_whole_catalog()
+            return token
+        if place is None or key.arguments[place] == datacenter:
+            return None if authorizer and authorizer.reads_whole_catalog() else token
+        # Forwarding would replace a local token by the same one: a lent token, or the anonymous one.
+        return (server.discovery_token(token) or None) if server.is_local_token(token) else token
 
-    return CommonReads(partial(read_as, Authorizer(_CATALOG_RULES, default_allow=False)), covers)
+    return CommonReads(call, token_for)

@@ -46,7 +46,9 @@ def leads_to_admin(agent: ProxyEnvironment, inputs: ProxyInputs, host: str, port
     """Returns True, and notes it for the log, if an Envoy's admin interface is at the address."""
     if agent.protected is None or (ports := agent.protected.admin_ports) is None:
         return False
-    if port in (inputs.get(_candidates, ports) or ()) and inputs.get(_is_admin, ports, host, port):
+    if port in (inputs.get_local(_candidates, ports) or ()) and inputs.get(
+        _is_admin, ports, host, port
+    ):
         inputs.leave_out(f"the address {host_port((host, port))}", REFUSAL)
         return True
     return False
@@ -94,7 +96,7 @@ class _Destinations:
         listeners = (*machine.listeners, *((bind.host, bind.port) for bind in binds))
         self._listeners = [(ip, port) for host, port in listeners if (ip := parse_ip(host))]
         admin = machine.admin_ports
-        self._admin_ports = (inputs.get(_candidates, admin) if admin else None) or frozenset()
+        self._admin_ports = (inputs.get_local(_candidates, admin) if admin else None) or frozenset()
         self.ports = self._admin_ports | {port for _, port in listeners}
         self._is_plain = partial(is_plain, self.ports)
 

@@ -266,7 +266,7 @@ async def instances(
 async def _has_local_token(query: ProxyQuery) -> bool:
     """Other datacenters filter their responses to such a token by the anonymous policy."""
     if not query.token:
-        return False
+        return query.is_common
     request = ACLTokenGetRequest(token_id=query.token, token_id_type=ID_SECRET, allow_stale=True)
     try:
         token = (await query.call(methods.ACL_TOKEN_READ, request)).token

@@ -77,16 +77,26 @@ class ProxyInputs:
         self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
     ) -> T | None:
         """Returns the newest result, or None if there is none. The arguments must be hashable."""
-        key = QueryKey(fetch, arguments, self._token)
-        if (common := self._queries.common) and common.covers(key):
-            key = QueryKey(fetch, arguments, None)
+        key, common = QueryKey(fetch, arguments, self._token), self._queries.common
+        value: T | None = self._value(
+            QueryKey(fetch, arguments, common.token_for(key)) if common else key
+        )
+        return value
+
+    def get_local(
+        self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
+    ) -> T | None:
+        """Does the same as `get` for a fact about this machine, which all proxies share."""
+        value: T | None = self._value(QueryKey(fetch, arguments, None))
+        return value
+
+    def _value(self, key: QueryKey) -> Any:
         self._used.add(key)
         if (query := self._listening.get(key)) is None:
             query = self._listening[key] = self._queries.listen(key, self.changed)
         self._is_complete &= query.is_settled
         self.is_token_unknown |= query.is_token_unknown
-        value: T | None = query.value
-        return value
+        return query.value
 
     def derive(
         self, slot: int, function: Callable[[*Arguments], Steps[T]], *arguments: *Arguments

@@ -60,7 +60,7 @@ class QueryKey(Struct, frozen=True, cache_hash=True):
     fetch: Callable[..., Awaitable[Any]]
     arguments: tuple[Hashable, ...]
     token: str | None
-    """None if all tokens that may read the whole result share the query."""
+    """None if proxies with different tokens share the query."""
 
 
 class CommonReads(NamedTuple):
@@ -68,8 +68,8 @@ class CommonReads(NamedTuple):
 
     caller: RpcCaller
     """Reads without a token."""
-    covers: Callable[[QueryKey], bool]
-    """Returns True if the key's token would now get the same result as `caller`."""
+    token_for: Callable[[QueryKey], str | None]
+    """Returns a token that now gets the same result as the key's own, or None if `caller` does."""
 
 
 class ProxyQueries:
@@ -114,7 +114,7 @@ class ProxyQuery:
     def __init__(self, queries: ProxyQueries, token: str | None) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token or ""
         self._caller = queries.common.caller if token is None and queries.common else queries.caller
-        self._tests_token = True
+        self._tests_token, self.is_common = True, token is None
         self._backoff, self._refusals = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
