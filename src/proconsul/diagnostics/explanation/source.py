@@ -12,6 +12,7 @@ from proconsul.diagnostics.explanation.instances import (
     restart_sidecars,
     sidecar_remedy,
 )
+from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import namespace_of
@@ -140,6 +141,8 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
         return Entrance(found.unknown_hop(hop, f'service:read and intentions:read on "{source}"'))
     allowed = {go_lower(row.settings.destination_name): row for row in found.response.upstreams}
     if (upstream := allowed.get(go_lower(name))) is None:
+        if (intention := intention_hop(facts, name, hop.datacenter, ())).cause == "denied":
+            return Entrance(hop.fails(intention.cause, intention.reason, intention.remedy))
         reason = f"The sidecar is transparent, and no intention makes {name} one of its upstreams."
         remedy = f"Allow the call: `proconsul intention create {source} {name}`."
         return Entrance(facts.absent(hop, "no-upstream", reason, remedy))
