@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, cast
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
+from proconsul.config.tls import serves_dataplanes
 from proconsul.net.stream import PushStream
 from proconsul.rpc.grpc.ports import GrpcPorts, format_address
 from proconsul.runtime.scope import TaskScope
@@ -85,7 +86,7 @@ class GrpcInterface:
 
     async def _serve(self, stream: PushStream) -> None:
         await load("proconsul.rpc.grpc.public")
-        if self._config.server:
+        if serves_dataplanes(self._config):
             await load("proconsul.mesh.dataplane.services")
         await self._public.serve(stream)
 
@@ -109,7 +110,7 @@ class GrpcInterface:
         await load("proconsul.app.xds")
         from proconsul.app.xds import start_xds
 
-        catalog = (self._server, self._balancer) if self._config.server else None
+        catalog = (self._server, self._balancer) if serves_dataplanes(self._config) else None
         self._xds = start_xds(self._agent, self._config, self._audit, self._scope, catalog)
         self._xds_ready.set()
 
@@ -131,7 +132,7 @@ class GrpcInterface:
         from proconsul.rpc.grpc.service import GrpcMethod
 
         methods = [GrpcMethod(DELTA_ADS, self._serve_xds)]
-        if self._config.server and self._dns is not None:
+        if serves_dataplanes(self._config) and self._dns is not None:
             from proconsul.mesh.dataplane.calls import PublicCalls
             from proconsul.mesh.dataplane.services import PublicServices
 

@@ -126,6 +126,16 @@ def check(
         )  # fmt: skip
 
 
+def serves_dataplanes(config: AgentConfig) -> bool:
+    """Returns False on a client, and if gRPC would bypass the certificates that alone protect the API."""
+    has_plain = any(not isinstance(address, str) for address in config.addresses.grpc)
+    denies = config.acl.enabled and config.acl.default_policy == "deny"
+    needs_certificates = bool(config.addresses.https) and config.tls_https.verifies_incoming_https
+    return config.server and (
+        denies or not needs_certificates or (config.tls_grpc.verify_incoming and not has_plain)
+    )
+
+
 def check_grpc(
     config: AgentConfig, merged: Merged, refuse: Callable[..., None], warnings: list[str]
 ) -> None:

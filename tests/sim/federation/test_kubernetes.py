@@ -167,3 +167,18 @@ def test_a_promotion_and_the_status_know_which_servers_are_pods(
     output = " ".join(s1.status().output.split())
     assert "`kubectl delete pod -n mesh -- consul-server-0`" in output
     assert "`systemctl restart proconsul`" not in output
+
+
+def test_a_former_primary_deletes_the_auth_method_of_a_removed_cluster(
+    federation: Federation, release: Release
+) -> None:
+    s1 = federation["s1"]
+    federation.until(release.start_pod("consul-server-0").is_ready)
+    s1.put(
+        "/v1/acl/auth-method",
+        {"Name": METHOD, "Type": "jwt", "TokenLocality": "global", "Config": Issuer().config()},
+    )
+    u1 = federation.add("dc3", "u1", "server,gateway")
+    federation.until(lambda: federation.promote("dc3"))
+    federation.until(lambda: u1.try_run("federation remove dc2"))
+    federation.until(lambda: not s1.get("/v1/acl/auth-methods"))

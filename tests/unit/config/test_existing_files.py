@@ -15,6 +15,7 @@ from proconsul.app.http import _limits
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
 from proconsul.config.sockaddr import Interface
+from proconsul.config.tls import serves_dataplanes
 from proconsul.net.http import HttpLimits
 from proconsul.util.errors import ConfigError
 
@@ -421,3 +422,18 @@ def test_a_file_that_is_missing_here_is_an_error_for_an_agent_that_is_to_run_her
     assert load_config(elsewhere, to_run_here=False).warnings == [
         "on this machine: ca_file: cannot read /nonexistent/ca.pem"
     ]
+
+
+@pytest.mark.parametrize(
+    ("guard", "serves"),
+    [
+        ("", False),
+        ("tls { grpc { verify_incoming = true } }", True),
+        ('acl { enabled = true default_policy = "deny" }', True),
+    ],
+)
+def test_grpc_does_not_bypass_the_client_certificates_of_https(
+    files: dict[str, str], guard: str, serves: bool
+) -> None:
+    https = " server = true verify_incoming_https = true ports { https = 8501 } "
+    assert serves_dataplanes(agent(_PAIR.format(**files) + https + guard)[0]) is serves

@@ -10,6 +10,7 @@ from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.proto import xds_pb2
 from proconsul.util.errors import WireError
 
+NAME_CHARS_MAX = 4096
 METADATA_MAX = 256
 """How many entries of a node's metadata are searched for its name."""
 
@@ -35,6 +36,8 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
         raise WireError(f"more than {NAMES_MAX} names in one discovery request")
     metadata = message.node.metadata.entries[:METADATA_MAX]
     node = next((row.value.string_value for row in metadata if row.key == "node_name"), "")
+    if max(len(node), len(message.node.id)) > NAME_CHARS_MAX:
+        raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
     return ProxyId(message.node.id, node), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),

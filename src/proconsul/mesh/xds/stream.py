@@ -127,6 +127,7 @@ class XdsStream:
                     if slots.take(token, displace):
                         return await self._serve()
                 finally:
+                    self._account(0)
                     slots.release(token, displace)
         except TimeoutError:
             if not lease.expired():
@@ -154,7 +155,6 @@ class XdsStream:
                 del first  # it may have megabytes
                 await self._send()
         finally:
-            self._shared.names_bytes -= self._names_bytes
             status, reason = self._end or (Status.OK, "")
             log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
         if status is not Status.OK:
@@ -180,6 +180,7 @@ class XdsStream:
                     await limits.enter_async_context(self._shared.first_requests.slot())
                     await limits.enter_async_context(asyncio.timeout(FIRST_REQUEST_S_MAX))
                 if (first := await self._call.receive(REQUEST_BYTES_MAX)) is not None:
+                    self._account(len(first))  # it is kept while the proxy is awaited
                     return await _decode(first)
         raise GrpcError(Status.DEADLINE_EXCEEDED, "no request came")
 
@@ -214,8 +215,11 @@ class XdsStream:
             self._log_nack(refusal)
         if not self._subscriptions.is_idle:
             self._wake.set()
-        before, size = self._names_bytes, self._subscriptions.size
-        self._names_bytes = size
+        self._account(self._subscriptions.size)
+
+    def _account(self, size: int) -> None:
+        """Sets the memory of this stream's names. Raises `WireError` if it grows beyond a bound."""
+        before, self._names_bytes = self._names_bytes, size
         self._shared.names_bytes += size - before
         is_full = self._shared.names_bytes > ALL_NAMES_BYTES_MAX
         if size > max(before, FEW_NAMES_BYTES if is_full else NAMES_BYTES_MAX):

@@ -20,7 +20,8 @@ XDS_UNSENT_BYTES = 4 << 30
 _MISSING = {
     "/hashicorp.consul.internal.peer": PEERING,
     "/hashicorp.consul.resource.": RESOURCE_API,
-    "/hashicorp.consul.": "this agent does not serve {path}: point consul-dataplane at the servers",
+    "/hashicorp.consul.": "this agent does not serve {path}: use a server. If that requires "
+    "certificates for HTTPS, it must also require them for gRPC, or its ACLs must deny by default",
 }
 
 

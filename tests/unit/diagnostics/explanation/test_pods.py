@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+from proconsul.rpc import methods
 from tests.support.why_support import TwoDatacenters, to_api
 
 POD = {"pod-name": "api-1", "k8s-namespace": "shop"}
@@ -31,3 +34,12 @@ def test_the_central_defaults_count_for_a_pod() -> None:
     world.gateway(world.dc2)
     world.dc1.configure("service-defaults", "web", MeshGateway={"Mode": "local"})
     assert world.outcome() == "fails at local-gateway: no-gateway"
+
+
+def test_a_transparent_call_is_explained_by_the_intention_that_denies_it() -> None:
+    world = TwoDatacenters()
+    world.dc1.sidecar("web", meta=POD)
+    world.dc1.configure("service-defaults", "web", Mode="transparent")
+    world.dc1.fixed[methods.INTERNAL_IMPLICIT_UPSTREAMS] = SimpleNamespace(upstreams=[])
+    world.dc1.intend("web", "api", "deny")
+    assert "-replace -allow web api" in remedy(world)

@@ -50,3 +50,12 @@ def test_all_fields_that_we_use_are_decoded() -> None:
 def test_invalid_requests_are_refused(data: bytes, text: str) -> None:
     with pytest.raises(WireError, match=text):
         decode_request(data)
+
+
+def test_the_name_of_a_node_is_read_and_bounded() -> None:
+    request = message()
+    request.node.metadata["node_name"] = "k1"
+    assert decode_request(request.SerializeToString())[0] == ("gw", "k1")
+    request.node.metadata["node_name"] = "k" * 5000
+    with pytest.raises(WireError, match="node name"):
+        decode_request(request.SerializeToString())

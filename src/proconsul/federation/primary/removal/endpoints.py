@@ -192,5 +192,5 @@ def removal(context: ServerContext, gossip: ServerGossip, exchange: RoleExchange
     remove = _Removals(context, gossip, exchange).remove
     return Subsystem(
         [Endpoint(methods.FEDERATION_REMOVE, Cost.WRITE, remove)],
-        primary_routines={"removal": partial(purge_forever, context)},
+        leader_routines={"removal": partial(purge_forever, context)},
     )

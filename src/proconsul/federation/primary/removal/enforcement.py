@@ -30,10 +30,13 @@ RECHECK_S, RETRY_S = 600.0, 2.0
 
 
 async def purge(context: ServerContext, datacenter: str) -> None:
-    """Deletes the gateways and logins of a datacenter, if it is removed and we are the primary.
+    """Deletes the gateways and logins of a datacenter, if it is removed.
 
-    Replication deletes the copies. Raises `ProconsulError`.
+    Only the primary deletes what is replicated. Raises `ProconsulError`.
     """
+    await _delete_auth_methods(context, datacenter)
+    if not context.config.identity.is_primary:
+        return
     async with context.shared_writes.admit():
         await context.barrier()  # it may have published its gateways just before the removal
         is_removed = datacenter in context.membership.refresh().roles.removed - {context.datacenter}
@@ -45,15 +48,20 @@ async def purge(context: ServerContext, datacenter: str) -> None:
                 datacenter=context.datacenter, op=FEDERATION_DELETE, state=state
             )
             await context.apply(MessageType.FEDERATION_STATE, request)
-        query = context.store.acl.all(AUTH_METHODS, lambda row: cluster_of(row.name) == datacenter)
-        if names := [row.name for row in (await run_steps(query)).value]:
-            await context.apply(
-                MessageType.ACL_AUTH_METHOD_DELETE, r.ACLAuthMethodBatchDeleteRequest(names)
-            )
         if accessors := await logins_of(context, datacenter):  # a former primary has issued them
             await context.apply(
                 MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(accessors)
             )
+
+
+async def _delete_auth_methods(context: ServerContext, datacenter: str) -> None:
+    """Those of a former primary would work again after its next promotion."""
+    query = context.store.acl.all(AUTH_METHODS, lambda row: cluster_of(row.name) == datacenter)
+    names = [row.name for row in (await run_steps(query)).value]
+    if names and datacenter in context.membership.refresh().roles.removed - {context.datacenter}:
+        await context.apply(
+            MessageType.ACL_AUTH_METHOD_DELETE, r.ACLAuthMethodBatchDeleteRequest(names)
+        )
 
 
 async def logins_of(context: ServerContext, datacenter: str) -> list[str]:
@@ -65,7 +73,7 @@ async def logins_of(context: ServerContext, datacenter: str) -> list[str]:
 
 
 async def purge_forever(context: ServerContext) -> None:
-    """Finishes removals that were interrupted, or undone by a restore. Runs on the primary's leader."""
+    """Finishes removals that were interrupted, or undone by a restore. Runs on every leader."""
     while True:
         removed, pause_s = context.membership.refresh().roles.removed, RECHECK_S
         try:
