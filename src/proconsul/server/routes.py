@@ -106,7 +106,12 @@ class ServerRoutes:
                 self._router.failed(server)
 
     def runs_consul(self, datacenter: str) -> bool:
-        """Returns True if a known server of the datacenter is HashiCorp's."""
+        """Returns True if a known server of the datacenter is HashiCorp's, which cannot enrol.
+
+        Gossip has to do until one is verified, because that needs the route which this decides.
+        """
+        if self._context.config.agent_ca.enabled:
+            return False
         known = self._router.servers(datacenter) or self._router.candidates(datacenter)
         return not all(server.is_proconsul for server in known)
 

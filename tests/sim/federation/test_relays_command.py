@@ -28,6 +28,9 @@ def test_a_mistake_changes_nothing_and_names_its_remedy(federation: Federation) 
     assert "Permission denied" in t1.try_run("federation relays dc1", token="").output
     assert s1.run("federation relays") == "Relays: none\nSpokes: none\n"
     assert "Relays: dc1\nSpokes: dc2\n" in t1.run("federation relays -spoke DC2 dc1")
+    assert "To go back, run `proconsul federation relays -spoke dc2 dc1`" in s1.run(
+        "federation relays -none"
+    )
     assert "Relays: dc2, dc1\nSpokes: none\n" in t1.run("federation relays dc2,dc1")
     federation.until(lambda: "dc2, dc1" in t1.run("federation relays"))
     assert "Relays: none" in s1.run("federation relays -none")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, printable
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
@@ -39,6 +39,8 @@ def relays(parsed: Parsed) -> None:
     if any(name.startswith("-") for name in names):
         raise UsageError("Give the options before the datacenters")
     client = connect(parsed)
+    with error_prefix("Error reading the relays"):
+        before = decode_report(document := client.get(_PATH), RelaysResponse)
     if is_change := bool(names or added or removed or parsed["none"]):
         body = {
             "Relays": names if names or parsed["none"] else None,
@@ -47,13 +49,16 @@ def relays(parsed: Parsed) -> None:
         }
         with error_prefix("Error changing the relays"):
             document = json.loads(client.put_json(_PATH, body))
-    else:
-        with error_prefix("Error reading the relays"):
-            document = client.get(_PATH)
+    found = decode_report(document, RelaysResponse)
+    if before.spokes and set(before.relays).isdisjoint(found.relays):
+        spokes, old = printable(",".join(before.spokes)), printable(" ".join(before.relays))
+        err(
+            f"==> Warning: no former relay is left, so {spokes} are cut off unless their firewalls allow the"
+            f" new links. To go back, run `proconsul federation relays -spoke {spokes} {old}`"
+        )
     if parsed["json"]:
         out(json.dumps(document, indent=4))
         return
-    found = decode_report(document, RelaysResponse)
     out(f"Relays: {printable(', '.join(found.relays)) or 'none'}")
     out(f"Spokes: {printable(', '.join(found.spokes)) or 'none'}")
     if is_change:
