@@ -120,11 +120,15 @@ class Routes:
         self._promised, ledger.knows_setting = setting, {*copies}
 
     def streams_keep_to_routes(self) -> None:
-        """No stream, not even a check, loops or is forwarded by a third datacenter that was never named."""
+        """No stream, not even a check, loops or is forwarded by a third datacenter that was never named.
+
+        The exception is a former primary's gateway that a server dials itself, from its `primary_gateways`.
+        """
         for trail in self._federation.network.trails:
             assert len({*trail.gateways}) == len(trail.gateways), f"a loop: {trail}"
             assert trail.transits <= 1, f"more than one transit: {trail}"
-            assert _crossed(trail) <= self._named, (
+            configured = {trail.gateways[0].datacenter} & self._federation.open_to_servers
+            assert _crossed(trail) <= self._named | configured, (
                 f"a stream crosses a datacenter that is no relay: {trail}"
             )
 
