@@ -22,7 +22,6 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
-from functools import partial
 
 from msgspec import Struct
 from typing_extensions import override
@@ -82,7 +81,7 @@ class GatewayLocator:
         self.topology = Topology()
         """It counts from the next `update`. The gateways of relays then stand in for the primary's."""
         self._unlinked: frozenset[Address] = frozenset()
-        """The gateways that this datacenter must not dial, because it or theirs is a spoke."""
+        """With relays: the gateways that are on no route to the primary, such as a former relay's."""
         self._rng = rng
         self._fallback: tuple[Address, ...] = ()
         self._replicated: tuple[Address, ...] = ()
@@ -124,11 +123,13 @@ class GatewayLocator:
             name: addresses(exposed(nodes)[:ADDRESSES_MAX], wan=name != self.datacenter)
             for name, nodes in (by_datacenter | {self.datacenter: local}).items()
         }
-        has_link = partial(self.topology.has_link, self.datacenter)
-        self._unlinked = frozenset(at for name in seen if not has_link(name) for at in seen[name])
         self._registered = seen[self.datacenter]
         self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}
+        others = (
+            self._last_registered.keys() - {*hops} if self.topology.relays and in_primary else ()
+        )
+        self._unlinked = frozenset(at for name in others for at in self._last_registered[name])
         if (new_local, new_replicated) == (self._local, self._replicated):
             self._explain()
             return

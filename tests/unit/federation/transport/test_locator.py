@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.domain.federation.states import addresses, usable
+from proconsul.domain.federation.topology import Topology
 from proconsul.federation.transport.locator import (
     ADDRESSES_MAX,
     FAILURE_MEMORY_S,
@@ -247,3 +248,16 @@ def test_only_so_many_gateways_of_a_datacenter_are_used() -> None:
     locator = GatewayLocator("dc2", "dc1", random.Random(1))
     locator.update([state("dc1", *gateways)])
     assert len(locator.known("dc1")) == ADDRESSES_MAX
+
+
+@pytest.mark.parametrize(("relay", "expected"), [("dc3", {WAN, FALLBACK}), ("dc1", {WAN})])
+def test_a_configured_gateway_of_a_third_datacenter_counts_only_while_that_is_a_relay(
+    relay: str, expected: set[tuple[str, int]]
+) -> None:
+    gateway_locator = locator()
+    gateway_locator.set_fallback([FALLBACK])
+    gateway_locator.topology = Topology(1, (relay,))
+    gateway_locator.update(
+        [*primary_state(), state("dc3", gateway_node(("10.3.0.1", 1), FALLBACK))]
+    )
+    assert {gateway.address for gateway in gateway_locator.known("dc1")} == expected
