@@ -22,6 +22,14 @@ SHRUNK = {
     "a revoked gateway still answers at the address in primary_gateways": (
         "1140 gateway single; promote dc2 +40; revoke a2 +1; promote dc1 +0"
     ),
+    "a server has dialled a relay itself while its link to the primary was broken": (
+        "100000000 single single single:relay; cut_link dc2 dc1 one-way lasting +1"
+    ),
+}
+SHRUNK_FOR_SOAK = {
+    "the gateways of a spoke and of its relay move at once": (
+        "100000000 single single:relay single:spoke; move_gateway dc2 +0; move_gateway dc3 +1"
+    ),
 }
 
 
@@ -43,7 +51,14 @@ def test_the_text_in_a_report_repeats_the_history() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("text", SHRUNK.values(), ids=SHRUNK)
+@pytest.mark.parametrize(
+    "text",
+    [
+        *SHRUNK.values(),
+        *(pytest.param(text, marks=pytest.mark.soak) for text in SHRUNK_FOR_SOAK.values()),
+    ],
+    ids=[*SHRUNK, *SHRUNK_FOR_SOAK],
+)
 def test_a_fault_that_a_history_found_stays_fixed(text: str) -> None:
     outcome = play(History.parse(text))
     if outcome.failure:

@@ -26,6 +26,7 @@ def hub(federation: Federation) -> list[Machine]:
     return list(federation.machines.values())
 
 
+@pytest.mark.soak
 def test_spokes_call_each_other_through_the_hub(federation: Federation, hub: list[Machine]) -> None:
     a1, b1, c1 = hub
     web, api = Service(b1, "web", ["api.dc3"]), Service(c1, "api")
@@ -54,6 +55,7 @@ def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: F
     federation.until(lambda: _all_have(federation, "dc1", "dc2 dc3"), 45)
 
 
+@pytest.mark.soak
 def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
     federation: Federation, hub: list[Machine]
 ) -> None:
@@ -62,6 +64,7 @@ def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
         federation.until(federation.is_connected, 30)
 
 
+@pytest.mark.soak
 def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
     federation: Federation, hub: list[Machine]
 ) -> None:

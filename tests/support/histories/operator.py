@@ -6,6 +6,7 @@ has to heal by itself, or to appear in the status.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
@@ -227,7 +228,7 @@ class Operator:
         for step in steps:
             for machine in self._machines_of(step) if self._applies(step, is_first) else ():
                 with suppress(AssertionError):
-                    self._carry_out(step["Action"], step["Argv"] or [], machine)
+                    self._carry_out(step, machine)
 
     def _applies(self, step: Any, is_first: bool) -> bool:
         if step["Action"] == "restore":
@@ -248,10 +249,10 @@ class Operator:
             "the gateway": [machine for machine in machines if machine.is_gateway],
         }[step["Machines"]]
 
-    def _carry_out(self, action: str, argv: list[str], machine: Machine) -> None:
-        match action:
+    def _carry_out(self, step: Any, machine: Machine) -> None:
+        match action := step["Action"]:
             case "run":
-                machine.run(shlex.join(argv[1:]))
+                machine.run(shlex.join(step["Argv"][1:]))
             case "restart-agent" | "restart-gateway":
                 machine.restart(action.removeprefix("restart-"))
             case "enrol":
@@ -262,8 +263,9 @@ class Operator:
                 self._start_anew(machine.datacenter)
             case "set-primary-gateways" if machine.datacenter != self._federation.primary:
                 assert machine.units, "an earlier step has erased it"
-                primary = self._federation.of(self._federation.primary)
-                listed = ", ".join(f'"{m.public_address}:8443"' for m in primary if m.is_gateway)
+                relay = re.search(r"of the relay (\w+)", step["Condition"])
+                entry = self._federation.of(relay[1] if relay else self._federation.primary)
+                listed = ", ".join(f'"{m.public_address}:8443"' for m in entry if m.is_gateway)
                 (machine.config / "local.hcl").write_text(
                     f'primary_datacenter = "{self._federation.primary}"\nprimary_gateways = [{listed}]'
                 )

@@ -256,6 +256,7 @@ class DatacenterStatus:
             self._name == server.primary_datacenter,
             server.datacenter == server.primary_datacenter and server.beliefs().epoch > 0,
             relayed,
+            self.route.next_hops,
         )
         for gateway, outcome in () if self._is_own else self._through.items():
             at_home = home._through.get(gateway, ProbeOutcome()).failure

@@ -123,6 +123,7 @@ class Diagnosis:
     """True if `here` is the primary by a promotion, which the other datacenter may not know."""
     relayed: Failure | None = None
     """If there is no direct link: the explanation in case nothing comes back through the relays."""
+    next_hops: tuple[str, ...] = ()
 
     def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
         """Diagnoses the route through one of their gateways, or through one of ours that works locally."""
@@ -182,6 +183,9 @@ class Diagnosis:
     def _new_address(self, old: str) -> Step:
         """If the gateways of both sides have moved, only an operator can bring the news."""
         condition = f"the primary's gateway is not at {old} any more"
+        if self.relayed:
+            relays = " or ".join(self.next_hops)
+            condition = f"the gateway of the relay {relays}, which leads to the primary, has moved from {old}"
         return Step(
             Action.SET_PRIMARY_GATEWAYS,
             self.here,
