@@ -61,6 +61,15 @@ groups:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.datacenter }} through gateway {{ $labels.gateway }}"
           action: "Run `proconsul federation status` on that server."
 
+      - alert: ConsulDetour
+        # Calls work, but they depend on a relay. A spoke's first relay does not count.
+        expr: '{__name__=~"consul_(.+_)?federation_detour"} > 0'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches {{ $labels.datacenter }} only by a detour"
+          action: "Run `proconsul federation status` on that server. It names the broken link."
+
       - alert: ConsulGossipReconnects
         expr: rate(consul_federation_packet_conn_opened[10m]) > 0.2
         for: 10m

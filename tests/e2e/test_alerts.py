@@ -194,6 +194,17 @@ def test_a_failing_audit_log_and_lost_events_are_reported(host: str, tmp_path: P
     assert sorted(fired) == [("ConsulAuditEventsLost", "bad"), ("ConsulAuditLogFails", "bad")]
 
 
+@pytest.mark.parametrize("host", ["", "host_"])
+def test_a_detour_is_reported(host: str, tmp_path: Path) -> None:
+    series = {
+        f'consul_{host}federation_detour{{instance="{instance}",datacenter="dc3"}}': [value]
+        * SCRAPES
+        for instance, value in {"direct": "0", "relayed": "1"}.items()
+    }
+    fired = re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))
+    assert fired == [("ConsulDetour", "relayed")]
+
+
 def test_a_lost_primary_is_reported(world: World, tmp_path: Path) -> None:
     for server in world.servers("dc1"):
         world.agent(server).kill()

@@ -9,7 +9,14 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
-from proconsul.cli.reports import decode_report, failing_part, printable, table, two_ends
+from proconsul.cli.reports import (
+    decode_report,
+    failing_part,
+    printable,
+    table,
+    topology_lines,
+    two_ends,
+)
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.federation.status.overview.matrix import MatrixReport
@@ -74,6 +81,7 @@ def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         ["Datacenter", "State", "Leader", "Servers", "Gateways", "View"],
         [_summary(row, report.primary_datacenter) for row in datacenters],
     )
+    yield from topology_lines(report.relays or (), report.spokes or ())
     names = [row.name for row in datacenters]
     if cells := {(link.source, link.to): _cell(link) for link in report.links}:
         grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
@@ -117,7 +125,10 @@ def _cell(link: Link) -> str:
         return f"FAILS ({failing_part(link.problem)})"
     if link.state == "unknown":
         return "unknown"
-    return f"{link.round_trip_ms:.1f} ms" + (" DEGRADED" if link.problem else "")
+    text = f"{link.round_trip_ms:.1f} ms" + (f" via {link.via}" if link.via else "")
+    if link.problem:
+        text += " DETOUR" if link.problem.cause == "detour" else " DEGRADED"
+    return text
 
 
 def _lag(kind: MatrixReplication) -> str:

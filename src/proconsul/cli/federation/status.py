@@ -77,7 +77,7 @@ def render(report: FederationStatus) -> Iterator[str]:
             *(_summary(row) for row in report.datacenters),
         ]
     )
-    explained_under = _places_of_faults(report.datacenters)
+    explained_under = _places_of_faults(report.datacenters, report.relays)
     for row in report.datacenters:
         elsewhere = {
             fault: name for fault, name in explained_under.items() if name != row.datacenter
@@ -85,9 +85,9 @@ def render(report: FederationStatus) -> Iterator[str]:
         yield from _details(row, elsewhere)
 
 
-def _places_of_faults(rows: Sequence[DatacenterRow]) -> dict[str, str]:
+def _places_of_faults(rows: Sequence[DatacenterRow], relays: Sequence[str]) -> dict[str, str]:
     """Returns the datacenter under which each fault is explained: one whose calls it stops, ours first."""
-    rows = sorted(rows, key=lambda row: (not row.local, row.cause == "relay-unreachable"))
+    rows = sorted(rows, key=lambda row: (not row.local, row.datacenter not in relays))
     failures = [(failure, row) for row in rows for failure in (row, *row.problems)]
     failures += ((gateway, row) for row in rows for gateway in row.gateways)
     return {failure.fault: row.datacenter for failure, row in reversed(failures) if failure.fault}
@@ -163,7 +163,7 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
     failures = [row, *row.problems, *findings, *row.warnings]
     lines: list[str] = []
     for failure in failures:
-        if failure.cause == "detour":
+        if failure is row.detour:
             lines.append(f"  WARNING (detour): {failure.reason}")
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
@@ -195,6 +195,7 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str]) -> Iterator[str]:
         if (
             not gateway.reachable
             and gateway.fault not in explained
+            and (gateway.source == "catalog" or not row.detour)  # the others are behind that link
             and not any(gateway.reason in text for text in shown_reasons)
         ):
             shown_reasons.add(gateway.reason)

@@ -1,4 +1,4 @@
-"""`federation what-if`: what would happen if datacenters, servers or gateways were gone."""
+"""`federation what-if`: what would happen if datacenters, servers, gateways or links were gone."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, bool_flag, parse, strings_flag
 from proconsul.diagnostics.inventory.consequences import Quorum
+from proconsul.diagnostics.inventory.links import LinkRoute
 from proconsul.diagnostics.inventory.situation import Place
 from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
 
@@ -26,27 +27,32 @@ _VERDICTS = {
 @command(
     strings_flag("server", "A server that is gone, as DATACENTER/NODE. May be repeated."),
     strings_flag("gateway", "A gateway that is gone, as DATACENTER/NODE[/ID]. May be repeated."),
+    strings_flag("link", "A link that is broken, as DATACENTER/DATACENTER. May be repeated."),
     bool_flag("json", "Print the report as JSON."),
     *CLIENT_FLAGS,
     usage="[options] [DATACENTER ...]",
     failed=2,
 )
 def predict(parsed: Parsed) -> int:
-    """Predicts what happens if datacenters, servers or gateways are gone: which services fail
-    over, which have nowhere to go, and which quorums are lost. Nothing is changed. The exit
-    status is 1 if there would be an outage, 2 if that is not known, and else 0.
+    """Predicts what happens if datacenters, servers, gateways or links are gone: which services
+    fail over, which have nowhere to go, and which quorums are lost. Nothing is changed. The
+    exit status is 1 if there would be an outage, 2 if that is not known, and else 0.
 
     $ proconsul federation what-if dc1
     $ proconsul federation what-if -server dc1/s1 -gateway dc2/g1
+    $ proconsul federation what-if -link dc2/dc3
     """
     datacenters = list(takewhile(lambda word: not word.startswith("-"), parsed.args))
     trailing = parse(parsed.flags, parsed.args[len(datacenters) :])
     if trailing.args or trailing.given.keys() & parsed.given.keys():
         raise UsageError("Put the options either before or after the names of the datacenters")
     parsed.given.update(trailing.given)
-    loss = {"datacenter": datacenters, "server": parsed["server"], "gateway": parsed["gateway"]}
+    loss = {
+        "datacenter": datacenters,
+        **{kind: parsed[kind] for kind in ("server", "gateway", "link")},
+    }
     if not (query := {kind: names for kind, names in loss.items() if names}):
-        raise UsageError("Name a datacenter, or use -server or -gateway")
+        raise UsageError("Name a datacenter, or use -server, -gateway or -link")
     with error_prefix("Error predicting the loss"):
         document = connect(parsed).get("/v1/internal/federation/what-if", query)
         report = decode_report(document, Prediction)
@@ -65,6 +71,10 @@ def _sections(report: Prediction) -> Iterator[str]:
     yield from table(
         ["Callers", "Datacenter", "Destination", "Outcome", "Now", "Then"],
         map(_route, report.routes),
+    )
+    yield from table(
+        ["From", "To", "Route now", "Route then"],
+        ([row.source, row.to, _link(row.before), _link(row.after)] for row in report.links or ()),
     )
     yield from findings([*report.consequences, *report.gaps])
     yield _VERDICTS[report.verdict][1]
@@ -85,6 +95,13 @@ def _route(row: ChangedRoute) -> list[str]:
     destination = row.destination + (" (query)" if row.via == "query" else "")
     now, then = _place(row.before), _place(row.after)
     return [callers, row.datacenter, destination, row.outcome, now, then]
+
+
+def _link(route: LinkRoute | None) -> str:
+    if route is None:
+        return "none"
+    time = "" if route.round_trip_ms is None else f" ({route.round_trip_ms:.1f} ms)"
+    return (f"via {route.via}" if route.via else "direct") + time
 
 
 def _place(place: Place | None) -> str:

@@ -4,10 +4,11 @@ services."""
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
+from proconsul.diagnostics.explanation.relays import next_hops, no_relay
+from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import kubectl, namespace_of
 from proconsul.domain.federation.remedies import remedy_text, restart_agent
@@ -82,16 +83,26 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
     )
     if states.error:
         return [states.unknown_hop(Hop("remote-gateway", here))]
-    rows = (states.response.datacenter_nodes or {}).get(there) or ()
+    registered, hops = states.response.datacenter_nodes or {}, next_hops(facts, there)
+    rows = registered.get(there) or ()
     first, remote = first_gateways(target, here), Hop("remote-gateway", there)
     if not first:
         return [_direct(facts, target, rows)]
     if first == here:  # gateways know each other only from the federation states
         local = _catalog_gateways(facts, Hop("local-gateway", here))
-        return [local, _gateways(facts, remote, rows, is_behind_gateway=True)]
-    if rows:
-        return [_gateways(facts, remote, rows)]
-    return [_catalog_gateways(facts, remote)]
+        relay = [] if there in hops else [_relay(facts, hops, registered)]
+        return [local, *relay, _gateways(facts, remote, rows, is_behind_gateway=True)]
+    relay = [] if there in hops else [no_relay(here, f"{here} and {there} have no direct link")]
+    return [*relay, _gateways(facts, remote, rows) if rows else _catalog_gateways(facts, remote)]
+
+
+def _relay(facts: Facts, relays: Sequence[str], registered: Mapping[str, InstanceRows]) -> Hop:
+    """Returns the hop of the first relay with healthy gateways, or else of the most promising one."""
+    hops = (
+        _gateways(facts, Hop("relay", name), registered.get(name) or (), is_behind_gateway=True)
+        for name in relays
+    )
+    return min(hops, key=lambda hop: list(Verdict).index(hop.verdict))
 
 
 def _direct(facts: Facts, target: DiscoveryTarget, gateways: InstanceRows) -> Hop:

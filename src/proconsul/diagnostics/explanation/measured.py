@@ -21,6 +21,7 @@ from proconsul.diagnostics.explanation.instances import (
     restart_sidecars,
 )
 from proconsul.diagnostics.explanation.intentions import intention_hop
+from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_route
 from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
@@ -41,7 +42,7 @@ from proconsul.util.address import Address, host_port
 
 DIALS_MAX = 3
 """How many gateways or proxies are dialled for one hop."""
-_ROUTE_HOPS = frozenset({"local-gateway", "remote-gateway", "datacenter", "handshake"})
+_ROUTE_HOPS = frozenset({"local-gateway", "relay", "remote-gateway", "datacenter", "handshake"})
 
 
 def measure(
@@ -56,6 +57,7 @@ def measure(
     misses = facts.misses
     if _verdict(hops) is not Verdict.FAILS:
         hops = [*hops, *_to_destination(facts, target, proxies), *_to_source(facts, target)]
+    hops = _with_relay(facts, target, hops)
     is_silent = bool(facts.roots(there).error)
     causes = list(_clocks(facts, [here] if is_silent else [here, there]))
     is_proven = facts.home == here and not any(hop.cause for hop in hops if hop.hop in _ROUTE_HOPS)
@@ -119,6 +121,23 @@ def _probe_report(facts: Facts, datacenter: str) -> Fact:
         return Fact(error=str(error))
 
 
+def _with_relay(facts: Facts, target: DiscoveryTarget, hops: list[Hop]) -> list[Hop]:
+    """Adds the route in use if there are relays, and if the token may read the servers' probes."""
+    here, there = facts.call.datacenter, target.datacenter
+    first = first_gateways(target, here)
+    if not first or (choices := next_hops(facts, there)) == (there,):
+        return hops
+    report = _probe_report(facts, here).response
+    if not (probe := report and report.status.towards(there)):
+        return hops
+    if first == here:
+        return with_route(hops, probe)
+    is_proven = facts.home == here and any(h.hop == "handshake" and not h.cause for h in hops)
+    if probe.via and there in choices and not is_proven:
+        return [no_relay(here, f"The link from {here} to {there} is broken"), *hops]
+    return hops
+
+
 def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
     """Yields the first fault that the servers of `here` find on the route to `there`."""
     found = _probe_report(facts, here)
@@ -155,6 +174,8 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
     first = first_gateways(target, here)
     if target.external or not (first or facts.home in (here, there)):
         return
+    if facts.home == here and here not in (first, there) and there not in next_hops(facts, there):
+        return  # the topology excludes this link
     if first:
         first = first if facts.home == here else facts.home
         addresses = _gateways(facts, first)

@@ -7,15 +7,21 @@ from collections.abc import Sequence
 from contextlib import suppress
 from statistics import median
 
+import msgspec
+
 from proconsul.diagnostics.inventory.client import FAILURES, PING_S, InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
+from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
+from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.mesh.config_entries.kinds import (
     ENTRY_TYPES,
     SERVICE_FAILOVER,
     SERVICE_INTENTIONS,
 )
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.federation.status.overview.matrix_rows import round_trip_ms
+from proconsul.federation.status.reports import ProbeReport
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Empty
@@ -25,7 +31,7 @@ from proconsul.runtime.workers import compute
 async def collect(
     client: InventoryClient, *, with_servers: bool
 ) -> dict[str, DatacenterFacts | None]:
-    """Returns the facts by datacenter. `with_servers` adds Raft's members, which needs `operator:read`."""
+    """Returns the facts by datacenter. `with_servers` adds Raft's members and routes (`operator:read`)."""
 
     async def fetch(name: str) -> DatacenterFacts:
         found, request = DatacenterFacts(name), DCSpecificRequest(datacenter=name)
@@ -38,6 +44,11 @@ async def collect(
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
         intentions = (await client.call(methods.INTENTION_LIST, request)).intentions
         await client.check_read_permissions(name, "service", "node", "query")
+        with suppress(*FAILURES):  # there are no federation states
+            gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
+            found.next_hops = gateways.next_hops or {}
+        if with_servers and found.next_hops:
+            found.used_hops = await _used_hops(client, name)
         if with_servers:
             raft = await client.optional(
                 "servers", methods.OPERATOR_RAFT_GET_CONFIGURATION, request
@@ -54,6 +65,18 @@ async def collect(
     for found in filter(None, datacenters.values()):
         found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
     return datacenters
+
+
+async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str, float | None]]:
+    request = ServerReportRequest(datacenter=name)
+    response = await client.optional("routes in use", methods.INTERNAL_FEDERATION_SURVEY, request)
+    if response is None:
+        return {}
+    report = msgspec.json.decode(response.document, type=prepared(ProbeReport))
+    return {
+        row.datacenter: (row.via or row.datacenter, round_trip_ms(row))
+        for row in report.status.datacenters
+    }
 
 
 def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> list[str]:

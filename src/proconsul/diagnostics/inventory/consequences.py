@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.inventory.links import ChangedLink
 from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.states import exposed
@@ -37,6 +38,15 @@ _TEXTS = {
     "fewer-gateways": (
         "Connections through the lost gateway break. New ones use the remaining gateways.",
         "Make sure that these can carry all traffic.",
+    ),
+    "cut-off": (
+        "No route to some of the remaining datacenters is left. Calls, lookups and writes to them fail.",
+        "Name a relay that both ends would still reach, with `proconsul federation relays`.",
+    ),
+    "detour": (
+        "Connections on the lost route break. New ones take a detour within 10 s, except in the gateway"
+        " mode remote.",
+        "Make sure that the relay's gateways can carry this traffic.",
     ),
     "primary-lost": (
         "The primary datacenter takes no writes from here. Global tokens, policies, roles, intentions and"
@@ -88,14 +98,22 @@ def changed_quorum(datacenter: DatacenterFacts, now: Situation, then: Situation)
     )
 
 
-def consequences(inventory: Inventory, now: Situation, then: Situation) -> list[Consequence]:
+def consequences(
+    inventory: Inventory, now: Situation, then: Situation, links: Sequence[ChangedLink]
+) -> list[Consequence]:
     """Returns the consequences for the datacenters that remain."""
     return [
         _consequence(datacenter, cause)
         for datacenter in inventory.reachable
         if datacenter.name not in then.loss.datacenters
-        for cause in _causes(inventory, datacenter, now, then)
+        for cause in (*_causes(inventory, datacenter, now, then), *_of_links(datacenter, links))
     ]
+
+
+def _of_links(here: DatacenterFacts, links: Sequence[ChangedLink]) -> list[str]:
+    return sorted(
+        {"detour" if row.after else "cut-off" for row in links if row.source == here.name}
+    )
 
 
 def _consequence(here: DatacenterFacts, cause: str) -> Consequence:

@@ -54,6 +54,10 @@ class DatacenterFacts:
     intentions: dict[tuple[str, str], list[ixn.Intention]] = field(default_factory=dict)
     lacks_token_replication: bool = False
     """True if its leader says that it replicates only policies and roles."""
+    next_hops: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """With relays: the datacenters that its gateways may dial for each other one, the preferred first."""
+    used_hops: dict[str, tuple[str, float | None]] = field(default_factory=dict)
+    """With relays: the one that they dial now, and the round-trip time in milliseconds."""
 
     def fill(
         self,

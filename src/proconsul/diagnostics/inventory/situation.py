@@ -24,6 +24,11 @@ class Loss(NamedTuple):
     datacenters: frozenset[str] = frozenset()
     servers: frozenset[str] = frozenset()
     gateways: frozenset[str] = frozenset()
+    links: frozenset[str] = frozenset()
+    """Each is `dc/dc`, and fails in both directions."""
+
+    def takes_link(self, source: str, to: str) -> bool:
+        return not self.links.isdisjoint((f"{source}/{to}", f"{to}/{source}"))
 
     def takes_node(self, datacenter: str, node: str) -> bool:
         """Returns True if the whole machine is gone."""
@@ -84,6 +89,34 @@ class Situation:
         exposing = exposed(datacenter.gateways if datacenter else ())
         return not exposing or any(self.is_healthy(name, row) for row in exposing)
 
+    def next_hop(self, origin: str, other: str, *, for_servers: bool = True) -> str:
+        """Returns the datacenter that `origin` dials for `other`: that one, a relay, or "" for none."""
+        facts, loss = self._inventory.datacenters.get(origin), self.loss
+        hops = facts.next_hops.get(other, (other,)) if facts else (other,)
+        for hop in hops:
+            is_cut = self._is_broken(origin, hop) or self._is_broken(hop, other)
+            if is_cut or hop in loss.datacenters or hop not in self._inventory.datacenters:
+                continue
+            relay = self._inventory.datacenters[hop]
+            if hop == other:
+                return hop
+            if relay and self.gateways(relay) and (self.is_exposed(hop) or not for_servers):
+                return hop
+            if relay is None and self._used_hop(origin, other) in (
+                "",
+                hop,
+            ):  # only its servers may be down
+                return hop
+        return ""
+
+    def _used_hop(self, source: str, to: str) -> str:
+        facts = self._inventory.datacenters.get(source)
+        return facts.used_hops.get(to, ("",))[0] if facts else ""
+
+    def _is_broken(self, source: str, to: str) -> bool:
+        """Returns True for a link that is lost, or around which calls already take a detour."""
+        return self.loss.takes_link(source, to) or self._used_hop(source, to) not in ("", to)
+
     def can_query(self, origin: str, other: str) -> bool:
         """Returns True if agents in `origin` get at least stale responses from the servers of `other`."""
         for name in {origin, other}:
@@ -94,7 +127,9 @@ class Situation:
                 return False
         # Servers without gateways of their own still dial those of the primary.
         can_leave = self.is_exposed(origin) or other == self._inventory.primary
-        return origin == other or (can_leave and self.is_exposed(other))
+        return origin == other or (
+            can_leave and self.is_exposed(other) and bool(self.next_hop(origin, other))
+        )
 
     def arrival(self, route: CallRoute, branch: Sequence[DiscoveryTarget]) -> Place | None:
         """Returns the place that gets the calls of one branch, or None if they fail."""
@@ -122,6 +157,11 @@ class Situation:
             passed = map(self._inventory.datacenters.get, (first, target.datacenter))
             if not all(self.gateways(datacenter) for datacenter in passed if datacenter):
                 healthy = 0
+            hop = self.next_hop(route.origin, target.datacenter, for_servers=False)
+            if not hop or first not in (route.origin, hop):  # the mode `remote` gets no relay
+                healthy = 0
+        elif route.callers and self.loss.takes_link(route.origin, target.datacenter):
+            healthy = 0
         return Place(target.service, target.service_subset, target.datacenter, healthy)
 
     def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:

@@ -5,6 +5,9 @@ This is a pure function of the collected facts. It uses the compiler and the rul
 
 from __future__ import annotations
 
+from itertools import permutations
+
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.diagnostics.inventory.client import Gap
@@ -15,6 +18,7 @@ from proconsul.diagnostics.inventory.consequences import (
     consequences,
 )
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
+from proconsul.diagnostics.inventory.links import ChangedLink, changed_links
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, dns_route, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain.base import GoStruct
@@ -65,6 +69,7 @@ class Prediction(GoStruct, frozen=True):
     services: list[ChangedService]
     routes: list[ChangedRoute]
     gaps: list[Gap]
+    links: list[ChangedLink] | UnsetType = UNSET
 
 
 def what_if(inventory: Inventory, loss: Loss) -> Prediction:
@@ -77,7 +82,8 @@ def what_if(inventory: Inventory, loss: Loss) -> Prediction:
     quorums = [
         found for facts in inventory.reachable if (found := changed_quorum(facts, now, then))
     ]
-    effects = consequences(inventory, now, then)
+    links = list(changed_links(inventory, now, then))
+    effects = consequences(inventory, now, then, links)
     gaps = inventory.gaps + comparison.routes.gaps
     worst = {rows[0].outcome for rows in (routes, services) if rows}
     remaining = inventory.datacenters.keys() - loss.datacenters
@@ -88,7 +94,7 @@ def what_if(inventory: Inventory, loss: Loss) -> Prediction:
         verdict = UNKNOWN
     else:
         verdict = "degraded" if worst or quorums or effects else "unaffected"
-    return Prediction(verdict, quorums, effects, services, routes, gaps)
+    return Prediction(verdict, quorums, effects, services, routes, gaps, links or UNSET)
 
 
 def _check_names(inventory: Inventory, loss: Loss) -> None:
@@ -107,6 +113,7 @@ def _check_names(inventory: Inventory, loss: Loss) -> None:
         ("datacenter", loss.datacenters, set(inventory.datacenters)),
         ("server", loss.servers, servers),
         ("gateway", loss.gateways, gateways),
+        ("link", loss.links, set(map("/".join, permutations(inventory.datacenters, 2)))),
     ):
         for name in sorted(named - known):
             if not name.startswith(silent):

@@ -30,6 +30,8 @@ _BEFORE_ANY_ANSWER = {
     Cause.GATEWAY_LACKS_ROUTE.value,
     Cause.REMOTE_GATEWAY_UNREACHABLE.value,
     Cause.REMOTE_SERVERS_UNREACHABLE.value,
+    Cause.RELAY_UNREACHABLE.value,
+    Cause.GATEWAY_IGNORES_RELAYS.value,
 }
 """With these causes, a handshake that timed out does not prove that the gateways have routed its name."""
 
@@ -53,6 +55,8 @@ def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[H
         if hop.hop == failing:
             is_gone = probe.cause == Cause.REMOTE_GATEWAY_UNREACHABLE.value
             last = Hop("remote-gateway", there) if is_gone else hop
+            if probe.cause == Cause.RELAY_UNREACHABLE.value:
+                last = Hop("relay", here)
             return [*hops[:position], failed(last, Problem.of(probe))]
     return [failed(Hop("route", here), Problem.of(probe))]
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.diagnostics.explanation.collector import collect, explain
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
+from proconsul.diagnostics.explanation.relays import relay_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
@@ -20,7 +21,7 @@ from proconsul.federation.status.overview import findings
 from proconsul.federation.status.overview.client import ProbeClient
 from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.overview.matrix import not_known
-from proconsul.federation.status.reports import DatacenterProbe, ServerProbe
+from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
 
 
 class PathTest:
@@ -97,7 +98,7 @@ class PathTest:
             # The primary's gateways matter only if our own are missing or broken.
             local = probe.local_gateways()
             for gateway in local if any(row.reachable for row in local) else probe.gateways:
-                hops = [source, *connection_hops(gateway, gateway.address, here, there)]
+                hops = [source, *self._connection(gateway, gateway.address, probe)]
                 paths.append(_path(f"{there} through gateway {gateway.address}", hops, "extra"))
         return paths
 
@@ -115,10 +116,17 @@ class PathTest:
         return [
             _path(
                 f"server {server.node} in {there}",
-                [source, *connection_hops(server, _gateway(server, probe), here, there), *last],
+                [source, *self._connection(server, _gateway(server, probe), probe), *last],
             )
             for server in servers
         ]
+
+    def _connection(self, row: Probe, gateway: str, probe: DatacenterProbe) -> list[Hop]:
+        hops = connection_hops(row, gateway, self._here, probe.datacenter)
+        names = [hop.hop for hop in hops]
+        if probe.via and "sni" in names:
+            hops.insert(names.index("sni"), relay_hop(probe))
+        return hops
 
     async def _accepted(self, probe: DatacenterProbe) -> Hop:
         """Evaluates whether the destination serves a call that has arrived."""

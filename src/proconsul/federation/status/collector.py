@@ -56,7 +56,7 @@ async def gather(
     return FederationStatus(
         node=server.node,
         primary_datacenter=server.primary_datacenter,
-        datacenters=tuple(rows),
+        datacenters=tuple(relays.with_return_routes(rows)),
         relays=server.topology.relays,
         spokes=server.topology.spokes,
         datacenter=server.datacenter,

@@ -72,7 +72,7 @@ class DatacenterStatus:
         self._gateways: list[Gateway] = []
         """Ours come first. If none of ours is used, they are the last ones, which explain the outage."""
         if server.locator is not None and server.connect is not None:
-            self._used = server.locator.known(name)
+            self._used = server.gateways_to(name)
             found = sorted([*server.locator.unused(), *self._used], key=lambda g: not _is_local(g))
             self._gateways = found[:GATEWAYS_MAX]
         self._leader, self._whole_route = "", ProbeOutcome()

@@ -6,7 +6,7 @@ the destination is the only hop that is left. There is no I/O here.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import blame
 from proconsul.federation.status.causes import Cause, Failure, Suspect
 from proconsul.federation.status.faults import GatewayGroup
+from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.federation.transport.routes import parse_hop
 from proconsul.rpc.dialer import DialStage
 
@@ -82,6 +83,22 @@ class RelayDiagnosis:
         reasons = "; ".join(failure.reason for failure in failures)
         relays = " or ".join(route.next_hops)
         return replace(first, reason=f"calls to {there} go only through {relays}, but {reasons}")
+
+    def with_return_routes(self, rows: Sequence[DatacenterRow]) -> Iterator[DatacenterRow]:
+        """If no relay can dial us, this also explains why the datacenters behind them cannot."""
+        closed = {
+            row.datacenter: problem
+            for row in rows
+            for problem in row.problems
+            if problem.cause == Cause.UNREACHABLE_FROM_OUTSIDE.value
+        }
+        for row in rows:
+            route, faults = self.routes[row.datacenter], [problem.cause for problem in row.problems]
+            if faults == [Cause.NO_RETURN_ROUTE.value] and closed.keys() >= {*route.next_hops}:
+                cause = closed[route.next_hops[0]]
+                yield replace(row, problems=(cause,), cut_by=(cause.fault,))
+            else:
+                yield row
 
     def _broken_hop(self, next_hop: str, there: str) -> Failure:
         if next_hop == there:

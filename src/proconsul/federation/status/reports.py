@@ -79,6 +79,11 @@ class DatacenterProbe(Probe, frozen=True):
         return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
 
     @property
+    def detour(self) -> Probe | None:
+        """The warning that calls do not take their first choice."""
+        return next((row for row in self.warnings if row.cause == "detour"), None)
+
+    @property
     def is_direct(self) -> bool:
         """True if servers were reached without gateways. Only connections through gateways use ALPN."""
         return any(server.peer and not server.peer.alpn for server in self.servers)

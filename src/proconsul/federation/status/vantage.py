@@ -12,7 +12,7 @@ from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.transport.dialer import TlsConnect
-from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.federation.transport.locator import Gateway, GatewayLocator, GatewaySource
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.server.replication.replicator import ReplicationStatus
@@ -67,6 +67,15 @@ class Vantage:
     is_quiet: bool
     topology: Topology
     runs_consul: Callable[[str], bool]
+
+    def gateways_to(self, datacenter: str) -> list[Gateway]:
+        """Returns the gateways to probe. Those of relays have their own rows, unless we have no others."""
+        if (locator := self.locator) is None:
+            return []
+        known, relays = locator.known(datacenter), {*self.next_hops(datacenter)} - {datacenter}
+        ours = [gateway for gateway in known if gateway.source is GatewaySource.CATALOG]
+        theirs = {gateway.address for name in relays for gateway in locator.last_registered(name)}
+        return [g for g in known if not ours or g in ours or g.address not in theirs]
 
     def next_hops(self, datacenter: str) -> tuple[str, ...]:
         """Returns the datacenters that our gateways may dial for this one. Consul is dialled directly."""

@@ -69,7 +69,7 @@ def lists_as_rows(fields: Mapping[str, Any]) -> dict[str, Any]:
 def report_as_rows(report: msgspec.Struct) -> dict[str, Any]:
     """Returns the fields of a report as a document whose lists are encoded in batches."""
     fields = zip(report.__struct_encode_fields__, msgspec.structs.astuple(report), strict=True)
-    return lists_as_rows(dict(fields))
+    return lists_as_rows({key: value for key, value in fields if value is not msgspec.UNSET})
 
 
 def _encode(value: Any, newline: bytes) -> Iterator[bytes]:

@@ -248,3 +248,22 @@ def test_only_missing_precautions_are_advised(
     dc2 = federation.facts["dc2"]
     dc2.servers, dc2.gateways, dc2.lacks_token_replication = dc2.servers[:2], dc2.gateways[:1], True
     assert advice in federation.without(**lost).consequences[0].remedy
+
+
+def test_a_relay_needs_its_gateways_but_not_its_servers(federation: Federation) -> None:
+    federation.facts["dc3"].next_hops = {"dc1": ("dc2",)}
+    assert federation.routes_without(servers="dc2/s1 dc2/s2 dc2/s3", gateways="dc2/g1") == []
+    assert federation.routes_without(gateways="dc2/g1 dc2/g2") == [("web", "nowhere", "")]
+    causes = federation.without(datacenters="dc2").consequences
+    assert [row.cause for row in causes if row.datacenter == "dc3"] == ["primary-lost", "cut-off"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "verdict"), [("local", "degraded"), ("remote", "outage"), ("none", "outage")]
+)
+def test_only_the_mode_local_gets_around_a_lost_link(
+    federation: Federation, mode: str, verdict: str
+) -> None:
+    federation.facts["dc3"].next_hops = {"dc1": ("dc1", "dc2")}
+    federation.configure("proxy-defaults", "global", MeshGateway={"Mode": mode})
+    assert federation.without(links="dc1/dc3").verdict == verdict

@@ -19,12 +19,13 @@ from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.overview import matrix_rows as rows
 from proconsul.federation.status.overview.findings import Freshness, Problem, State, worst
 
-_LINK, _VIEW = "link", "view"
+_LINK, _VIEW = blame.LINK, "view"
 _FOLLOW_A_CUT = {
     f"{blame.HEALTH}/{finding}"
     for finding in (
         Finding.GATEWAYS_DIFFER,
         Finding.ROOTS_DIFFER,
+        Finding.RELAYS_DIFFER,
         Finding.GOSSIP_KEY,
         Finding.UNCHECKED,
         Finding.MACHINE_LOCKED_OUT,
@@ -179,7 +180,7 @@ def _mutual_blame(cuts: dict[str, str], nodes: dict[str, set[str]]) -> Iterator[
         back = cuts.get(f"{to}/{source}", "")
         blame_each_other = fault.endswith(f"/{to}") and back.endswith(f"/{source}")
         if source != to and blame_each_other and not nodes[fault]:
-            yield fault, back if nodes[back] else f"{_LINK}/{' and '.join(sorted((source, to)))}"
+            yield fault, back if nodes[back] else blame.link(source, to)
 
 
 def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
@@ -190,6 +191,8 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
     title = _TITLES.get(kind, "{} does not answer").format(place)
     if any(symptom.problem.cause == Cause.NO_LEADER.value for symptom in own):
         title = f"{place} has no leader"
+    elif kind == _LINK and any(symptom.problem.cause == Cause.DETOUR.value for symptom in own):
+        title = f"The link between {place} is broken"
     elif len(members) > 1:
         title = f"{len(members)} {kind.removesuffix('s')}s of {place} fail"
     elif members:

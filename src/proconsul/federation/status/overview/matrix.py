@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
@@ -24,7 +24,7 @@ from proconsul.federation.status.overview.findings import (
     State,
     worst,
 )
-from proconsul.federation.status.reports import DatacenterProbe, ProbeReport
+from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, Status
 from proconsul.util.clock import rfc3339
 
 OVERDUE_S = 5.0
@@ -36,8 +36,10 @@ _NEAR_CAUSES = {
     Cause.GATEWAY_SILENT.value,
     Cause.GATEWAY_AGENT_DOWN.value,
     Cause.GATEWAY_ROUTES_NOTHING.value,
+    Cause.RELAY_UNREACHABLE.value,
+    Cause.GATEWAY_IGNORES_RELAYS.value,
 }
-"""The route fails at its first gateway, which says nothing about the datacenter at its end."""
+"""The route fails at its first gateway or at a relay, which says nothing about the datacenter at its end."""
 
 
 class Observation(Struct, frozen=True):
@@ -64,6 +66,8 @@ class Matrix(Struct, frozen=True):
     causes: list[RootCause]
     fingerprint: int
     """A hash of everything whose change ends a blocking query."""
+    relays: tuple[str, ...] = ()
+    spokes: tuple[str, ...] = ()
 
 
 class MatrixReport(ReportRecord, frozen=True):
@@ -76,6 +80,8 @@ class MatrixReport(ReportRecord, frozen=True):
     datacenters: list[rows.Datacenter]
     links: list[rows.Link]
     causes: Sequence[RootCause] = ()
+    relays: tuple[str, ...] | UnsetType = UNSET
+    spokes: tuple[str, ...] | UnsetType = UNSET
 
 
 def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:
@@ -98,9 +104,12 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         links += outgoing
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
-    primary = own.probe_report.status.primary_datacenter if own.probe_report else ""
+    status = own.probe_report.status if own.probe_report else Status("", "", ())
+    primary, topology = status.primary_datacenter, (status.relays, status.spokes)
     causes = root_causes(home, primary, datacenters, links)
-    return Matrix(primary, worst(states), datacenters, links, causes, hash(tuple(hashes)))
+    return Matrix(
+        primary, worst(states), datacenters, links, causes, hash((*hashes, topology)), *topology
+    )
 
 
 def _link(source: str, to: str, observation: Observation) -> rows.Link:
@@ -111,7 +120,7 @@ def _link(source: str, to: str, observation: Observation) -> rows.Link:
         return rows.Link(State.UNKNOWN, observation.problem, source, to, round_trip_ms, last)
     if probe is None:
         return rows.Link(State.FAILS, not_known(source, to), source, to)
-    return rows.Link(*rows.link_finding(probe), source, to, round_trip_ms)
+    return rows.Link(*rows.link_finding(probe), source, to, round_trip_ms, via=probe.via or UNSET)
 
 
 def not_known(source: str, to: str) -> Problem:
@@ -212,5 +221,6 @@ def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> 
     yield datacenter.name, datacenter.view, datacenter.leader
     yield from ((member.node, member.address) for member in members)
     yield from ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
+    yield from (link.via for link in links)
     for row in (datacenter, *members, *datacenter.replication, *links):
         yield row.state, row.problem and row.problem.cause

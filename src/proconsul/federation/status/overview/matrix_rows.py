@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import (
@@ -54,6 +54,8 @@ class Link(MatrixRow, frozen=True):
     to: str
     round_trip_ms: float | None = field(default=None, name="RoundTripMS")
     last_state: State | None = None
+    via: str | UnsetType = UNSET
+    """The relay in use."""
 
 
 class Datacenter(MatrixRow, frozen=True):
@@ -85,6 +87,8 @@ def link_finding(probe: DatacenterProbe) -> Finding:
     """Evaluates the route from one datacenter to another."""
     if faults := probe.outbound_faults():
         return State.FAILS, Problem.of(faults[0])
+    if probe.detour:
+        return State.DEGRADED, Problem.of(probe.detour)
     for part in (*(() if probe.is_direct else probe.local_gateways()), *probe.servers):
         if not part.reachable:
             return State.DEGRADED, Problem.of(part)

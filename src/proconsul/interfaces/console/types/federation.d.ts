@@ -2,6 +2,7 @@
 
 export interface Problem {
   Part?: string;
+  Cause?: string;
   Hop: string;
   Reason: string;
   Remedy: string;
@@ -39,6 +40,7 @@ export interface Link extends Finding {
   From: string;
   To: string;
   RoundTripMS: number | null;
+  Via?: string;
 }
 
 export interface Matrix {
@@ -49,6 +51,8 @@ export interface Matrix {
   Datacenters: Datacenter[];
   Links: Link[];
   Causes: Cause[];
+  Relays?: string[];
+  Spokes?: string[];
 }
 
 export interface Cause {

@@ -36,10 +36,16 @@ export interface Call {
   Targets: (Target & { Role: string; Failover: boolean; Decision: string })[];
 }
 
+export interface LinkRoute {
+  Via: string;
+  RoundTripMS: number | null;
+}
+
 export interface Prediction {
   Verdict: string;
   Quorums: { Datacenter: string; Voters: number; Needed: number; After: number; Lost: boolean }[];
   Consequences: Remark[];
+  Links?: { From: string; To: string; Before: LinkRoute; After: LinkRoute | null }[];
   Services: {
     Name: string;
     Datacenter: string;

@@ -43,13 +43,15 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def what_if(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/federation/what-if?datacenter=&server=&gateway="""
+    """GET /v1/internal/federation/what-if?datacenter=&server=&gateway=&link="""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
     loss = Loss(
-        *(frozenset(req.params.get(key, ())) for key in ("datacenter", "server", "gateway"))
+        *(frozenset(req.params.get(key, ())) for key in ("datacenter", "server", "gateway", "link"))
     )
     if not any(loss):
-        raise refused("name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE")
+        raise refused(
+            "name the loss with ?datacenter=DC, ?server=DC/NODE, ?gateway=DC/NODE or ?link=DC/DC"
+        )
     async with api.inventories.slot():
         inventory = await _inventory(api, req, authorizer, with_servers=True)
         with refusing(UnknownPartError):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.errors import refused
@@ -23,7 +25,8 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, req)  # it may have lost its permissions during the wait
     head = api.config.datacenter, found.primary, found.state, viewer.matrix.omitted
-    report = MatrixReport(*head, found.datacenters, found.links, found.causes)
+    topology = (found.relays, found.spokes) if found.relays else (UNSET, UNSET)
+    report = MatrixReport(*head, found.datacenters, found.links, found.causes, *topology)
     return api.json(req, report_as_rows(report), b"X-Consul-Index: %d\r\n" % index)
 
 

@@ -39,7 +39,7 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, at) {
       <p>${prose(Problem.Reason)}</p>
       ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
       ${Links.length > 0 && at < DETAILED_MAX && html`<div class="impact">${impact(Links)}</div>`}
-      ${!Links.length && State === "degraded" && html`<p class="muted">It cuts no link between datacenters.</p>`}
+      ${!Links.length && State === "degraded" && html`<p class="muted">${Problem.Cause === "detour" ? "Calls arrive, except in the gateway mode remote." : "It cuts no link between datacenters."}</p>`}
       ${remedy(Problem.Remedy)}
       <p>
         ${from && [anchor(link("path-test", { from, to }), "Test the path"), " · "]}

@@ -1,4 +1,4 @@
-/** The map: datacenters on an ellipse, with an arrow for each direction between them. */
+/** The map: datacenters on an ellipse or around their hub, with an arrow for each direction of their links. */
 
 import { duration, milliseconds, shortened, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
@@ -22,14 +22,31 @@ export function federationMap(matrix, chosen) {
   const total = matrix.Datacenters.length;
   const layout = layoutFor(total);
   const names = matrix.Datacenters.map(({ Name }) => Name);
-  const places = total > RING_MAX ? inRows(total, layout) : onEllipse(total, layout);
+  const { Relays = [], Spokes = [] } = matrix;
+  const others = names.filter((name) => !Spokes.includes(name));
+  const isStar = total > 3 && total <= RING_MAX && others.length === 1;
+  const places = total > RING_MAX ? inRows(total, layout) : onEllipse(isStar ? total - 1 : total, layout);
+  if (isStar) places.splice(names.indexOf(others[0]), 0, { x: layout.size.x / 2, y: layout.size.y / 2 });
+  // From four datacenters on, the arrows of a ring cross in the middle.
+  const labelShare = total > 3 && !isStar ? 0.27 : 0.5;
   const placeOf = (/** @type {string} */ name) => places[names.indexOf(name)];
-  const links = matrix.Links.filter(
-    ({ From, To, State }) => total <= DETAILED_MAX || [From, To].includes(chosen) || State === "fails",
+  const shown = (total > RING_MAX ? [] : matrix.Links).filter(
+    (route) =>
+      total <= DETAILED_MAX ||
+      isStar ||
+      [route.From, route.To].includes(chosen) ||
+      route.State === "fails" ||
+      isDetour(route),
   );
+  const links = shown.filter(
+    ({ From, To }) =>
+      [From, To].some((name) => Relays.includes(name)) || [From, To].every((name) => others.includes(name)),
+  );
+  const detours = shown.filter(isDetour).map(({ From, Via = "", To }) => [From, Via, To].map(placeOf).filter(Boolean));
   return html`
     <svg class="map" viewBox="0 0 ${layout.size.x} ${layout.size.y}" role="group" aria-label="Map of the federation">
-      ${total <= RING_MAX && links.map((route) => arrow(route, placeOf(route.From), placeOf(route.To), layout, total))}
+      ${detours.map((stops) => html`<path class="detour" d="M${stops.map(({ x, y }) => `${x} ${y}`).join("L")}" />`)}
+      ${links.map((route) => arrow(route, placeOf(route.From), placeOf(route.To), layout, labelShare))}
       ${matrix.Datacenters.map(
         (datacenter, at) => html`
         <a href=${link("federation", { dc: datacenter.Name })} class="site ${toneOf(datacenter.State)}"
@@ -37,20 +54,37 @@ export function federationMap(matrix, chosen) {
           transform="translate(${places[at].x - layout.box.x / 2} ${places[at].y - layout.box.y / 2})">
           <rect width=${layout.box.x} height=${layout.box.y} rx="9" />
           ${mark(datacenter.State, 12, 10)}
-          <text class="name" x="35" y="23">${shortened(datacenter.Name, layout.isDetailed ? 14 : 10)}</text>
-          ${layout.isDetailed && details(datacenter, datacenter.Name === matrix.PrimaryDatacenter)}
+          <text class="name" x="35" y="23">${shortened(datacenter.Name, layout.isDetailed && !roles(matrix, datacenter).includes(",") ? 14 : 10)}</text>
+          ${layout.isDetailed && details(datacenter, roles(matrix, datacenter))}
         </a>`,
       )}
     </svg>`;
 }
 
+/** @param {Link} route */
+function isDetour({ State, Problem }) {
+  return State === "degraded" && Problem?.Cause === "detour";
+}
+
+/** @param {Matrix} matrix @param {Datacenter} datacenter */
+function roles({ PrimaryDatacenter, Relays, Spokes }, { Name }) {
+  const all = [
+    Name === PrimaryDatacenter && "primary",
+    Relays?.includes(Name) && "relay",
+    Spokes?.includes(Name) && "spoke",
+  ];
+  return all.filter(Boolean).join(", ");
+}
+
 /**
- * Returns the round-trip time, or the part that fails.
+ * Returns the round-trip time with the relay in use, or the part that fails.
  * @param {Link} route
  */
-export function linkText({ State, RoundTripMS, Problem }) {
+export function linkText({ State, RoundTripMS, Problem, Via }) {
   if (State === "fails") return Problem?.Hop ? `${title(Problem.Part || Problem.Hop)} fails` : "Fails";
-  return State === "unknown" || RoundTripMS === null ? title(State) : milliseconds(RoundTripMS);
+  return State === "unknown" || RoundTripMS === null
+    ? title(State)
+    : milliseconds(RoundTripMS) + (Via ? ` via ${shortened(Via, 12)}` : "");
 }
 
 /** @param {number} total @returns {Layout} */
@@ -101,12 +135,12 @@ function inRows(total, { size }) {
   }));
 }
 
-/** @param {Datacenter} datacenter @param {boolean} isPrimary */
-function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, isPrimary) {
+/** @param {Datacenter} datacenter @param {string} caption */
+function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, caption) {
   const isSilent = ["unreachable", "pending", "denied"].includes(View);
   const age = LastSeenSeconds === null ? "unknown" : `${duration(LastSeenSeconds)} ago`;
   return html`
-    <text class="caption" x="203" y="22" text-anchor="end">${isPrimary && "primary"}</text>
+    <text class="caption" x="203" y="22" text-anchor="end">${caption}</text>
     <path class="rule" d="M1 36H215" />
     <text class="caption" x="13" y="58">${isSilent ? "Last seen" : "Leader"}</text>
     <text x="80" y="58">${isSilent ? age : shortened(Leader || "none", 19)}</text>
@@ -137,21 +171,20 @@ function mark(state, x, y) {
  * @param {Point} from
  * @param {Point} to
  * @param {Layout} layout
- * @param {number} total
+ * @param {number} share The position of the label along the arrow.
  */
-function arrow(route, from, to, { box, hasLabels }, total) {
+function arrow(route, from, to, { box, hasLabels }, share) {
   const angle = Math.atan2(to.y - from.y, to.x - from.x);
   // Both directions bend to their left. Steep arrows bend more, because labels are wider than high.
-  const bend = hasLabels ? 28 + 34 * Math.abs(Math.sin(angle)) : 16;
+  const bend = hasLabels ? 28 + (route.Via ? 84 : 34) * Math.abs(Math.sin(angle)) : 16;
   const middle = between(from, to, 0.5);
   const control = { x: middle.x + bend * Math.sin(angle), y: middle.y - bend * Math.cos(angle) };
   const [start, end] = [edge(from, control, box), edge(to, control, box)];
   const degrees = (Math.atan2(end.y - control.y, end.x - control.x) * 180) / Math.PI;
-  const share = total > 3 ? 0.27 : 0.5; // From four datacenters on, arrows cross in the middle.
   const labelAt = between(between(start, control, share), between(control, end, share), share);
   return html`
-    <a class="route ${toneOf(route.State)}" href=${link("path-test", { from: route.From, to: route.To })}
-      aria-label="${route.From} to ${route.To}: ${route.State}">
+    <a class="route ${toneOf(route.State)}${isDetour(route) ? " broken" : ""}" href=${link("path-test", { from: route.From, to: route.To })}
+      aria-label="${route.From} to ${route.To}: ${isDetour(route) ? `detour via ${route.Via}` : route.State}">
       <path class="line" d="M${start.x} ${start.y}Q${control.x} ${control.y} ${end.x} ${end.y}" />
       <path class="tip" d="M2 0l-9 4v-8z" transform="translate(${end.x} ${end.y}) rotate(${degrees})" />
       ${hasLabels && arrowLabel(route, labelAt)}

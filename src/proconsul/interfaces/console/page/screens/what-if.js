@@ -1,5 +1,6 @@
-/** What if datacenters, servers or gateways were gone? The agent predicts it, and nothing is changed. */
+/** What if datacenters, servers, gateways or links were gone? The agent predicts it, and nothing is changed. */
 
+import { milliseconds } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { choose, link, parameterList } from "../lib/route.js";
@@ -9,11 +10,11 @@ import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Prediction, Target} from "../../types/inventory.js" */
-/** @import {Datacenter} from "../../types/federation.js" */
+/** @import {LinkRoute, Prediction, Target} from "../../types/inventory.js" */
+/** @import {Datacenter, Matrix} from "../../types/federation.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
-const SYMBOLS = /** @type {const} */ ({ datacenter: "federation", server: "server", gateway: "arrows" });
+const SYMBOLS = /** @type {const} */ ({ datacenter: "federation", server: "server", gateway: "arrows", link: "path" });
 
 /** @type {Record<string, [Tone, string, string]>} */
 const VERDICTS = {
@@ -39,21 +40,23 @@ export function whatIf() {
       OPERATOR_READ,
       (matrix) => html`
       <div class="with-index">
-        ${card("Take away", html`<ul class="rows">${matrix.Datacenters.map(choices)}</ul>`)}
+        ${card("Take away", html`<ul class="rows">${matrix.Datacenters.map((datacenter) => choices(datacenter, matrix))}</ul>`)}
         <div class="stack">${prediction()}</div>
       </div>`,
     ),
   ];
 }
 
-/** @param {Datacenter} datacenter */
-function choices({ Name, Servers, Gateways }) {
+/** @param {Datacenter} datacenter @param {Matrix} matrix */
+function choices({ Name, Servers, Gateways }, { Links, Relays }) {
+  const links = Relays ? Links.filter(({ From, To, Via }) => From === Name && From < To && !Via) : [];
   const gatewayNodes = new Set(Gateways.map(({ Node }) => Node).filter(Boolean));
   return html`
     <li class="losses" aria-label=${Name}>
       ${toggle("datacenter", Name, Name)}
       ${Servers.map(({ Node }) => toggle("server", `${Name}/${Node}`, Node))}
       ${[...gatewayNodes].map((node) => toggle("gateway", `${Name}/${node}`, node))}
+      ${links.map(({ To }) => toggle("link", `${Name}/${To}`, `${Name} – ${To}`))}
     </li>`;
 }
 
@@ -79,6 +82,7 @@ function prediction() {
     gapNotices(report.Gaps),
     report.Services.length > 0 && card("Services that lose instances", serviceTable(report)),
     report.Routes.length > 0 && card("Calls from the remaining services", routeTable(report)),
+    report.Links && card("Routes between datacenters", linkTable(report)),
     report.Quorums.length > 0 && card("Quorums", quorumTable(report)),
     report.Consequences.length > 0 && card("Other consequences", consequences(report)),
   ]);
@@ -119,6 +123,17 @@ function routeTable({ Routes }) {
     { name: "From", kind: "wide", width: "14%", cell: (row) => row.Datacenter },
     { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },
     { name: "Goes to", cell: (row) => row.After && targetText(row.After) },
+  ]);
+}
+
+/** @param {Prediction} report */
+function linkTable({ Links = [] }) {
+  const text = (/** @type {LinkRoute} */ { Via, RoundTripMS }) =>
+    (Via ? `Via ${Via}` : "Direct") + (RoundTripMS === null ? "" : `, ${milliseconds(RoundTripMS)}`);
+  return table("Routes", Links, [
+    { name: "Route", cell: (row) => `${row.From} → ${row.To}` },
+    { name: "Now", cell: (row) => text(row.Before) },
+    { name: "Then", cell: (row) => (row.After ? status("warn", text(row.After)) : status("bad", "Cut off")) },
   ]);
 }
 

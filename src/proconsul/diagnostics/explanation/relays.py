@@ -1,0 +1,58 @@
+"""Evaluates the relay on a call's route, from the setting and from the servers' probes (ADR 45)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.report import Hop
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.status.overview.findings import Problem
+from proconsul.federation.status.overview.matrix_rows import round_trip_ms
+from proconsul.federation.status.reports import DatacenterProbe
+from proconsul.rpc import methods
+
+
+def next_hops(facts: Facts, there: str) -> tuple[str, ...]:
+    """Returns the datacenters that the source's gateways may dial for `there`, the preferred first."""
+    request = DCSpecificRequest(datacenter=facts.call.datacenter)
+    states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).response
+    return (states.next_hops or {}).get(there, (there,)) if states else (there,)
+
+
+def no_relay(here: str, obstacle: str) -> Hop:
+    """Returns the hop of a sidecar that dials remote gateways itself. Its firewall may still allow that."""
+    return Hop("relay", here).unknown(
+        "no-relay",
+        f"{obstacle}, and a call in the gateway mode remote gets no relay.",
+        'Set MeshGateway.Mode = "local" in proxy-defaults, or wherever the mode of this call is set.',
+    )
+
+
+def relay_hop(probe: DatacenterProbe) -> Hop:
+    """Returns the hop of the relay that the probe has found in use. A detour is no failure."""
+    details = [Problem.of(probe.detour).reason] if probe.detour else []
+    reason = f"The gateways reach {probe.datacenter} through {probe.via}.{_round_trip(probe)}"
+    return Hop("relay", probe.via).works(reason).with_details(details, len(details))
+
+
+def with_route(hops: list[Hop], probe: DatacenterProbe) -> list[Hop]:
+    """Returns the hops of a call in the gateway mode `local`, with the route in use for the expected one."""
+    found: list[Hop] = []
+    for hop in hops:
+        if hop.hop == "remote-gateway" and probe.via:
+            found += [relay_hop(probe), hop]
+        elif (
+            hop.hop == "remote-gateway" and found[-1].hop != "relay" and not probe.outbound_faults()
+        ):
+            found.append(
+                replace(hop, reason=f"{hop.reason} The link is direct.{_round_trip(probe)}")
+            )
+        elif hop.hop != "relay" or not probe.via:
+            found.append(hop)
+    return found
+
+
+def _round_trip(probe: DatacenterProbe) -> str:
+    time_ms = round_trip_ms(probe)
+    return "" if time_ms is None else f" A round trip between the servers takes {time_ms:.1f} ms."
