@@ -97,6 +97,25 @@ def register_callers(api: Api, total: int) -> None:
         list(pool.map(partial(api.put, "/v1/catalog/register"), registrations))
 
 
+def register_pod(api: Api, pod: str, address: str, status: str = "passing") -> None:
+    """Registers an instance of `orders` in the namespace `retail`, and its sidecar, as consul-k8s does."""
+    node = {"Node": "k1-virtual", "Address": "127.0.0.1", "NodeMeta": {"synthetic-node": "true"}}
+    proxy = {"DestinationServiceName": "orders", "DestinationServiceID": f"{pod}-orders"}
+    sidecar = {"Kind": "connect-proxy", "Port": 20000, "Proxy": proxy}
+    for name, fields in {"orders": {"Port": 8080}, "orders-sidecar-proxy": sidecar}.items():
+        meta = {"pod-name": pod, "k8s-namespace": "retail"}
+        service = {"ID": f"{pod}-{name}", "Service": name, "Address": address, "Meta": meta}
+        check = {
+            "CheckID": f"retail/{pod}-{name}",
+            "Name": "Kubernetes Readiness Check",
+            "Type": "kubernetes-readiness",
+            "ServiceID": service["ID"],
+            "Status": status,
+            "Output": "" if status == "passing" else f'Pod "retail/{pod}" is not ready',
+        }
+        api.put("/v1/catalog/register", {**node, "Service": service | fields, "Check": check})
+
+
 def _all_works(api: Api) -> None:
     links = api.get("/v1/internal/federation/matrix")["Links"]
     if [link["State"] for link in links] != ["works"] * 6:

@@ -30,7 +30,7 @@ from tests.e2e.console_traffic import (
     shows_call,
     start_prometheus,
 )
-from tests.e2e.console_world import register_callers, register_many, shop, token_with
+from tests.e2e.console_world import register_callers, register_many, register_pod, shop, token_with
 from tests.e2e.e2e_support import status_shows
 from tests.support.issuer_support import Issuer
 
@@ -470,6 +470,19 @@ def test_a_node_shows_its_distance_to_others(console: Console, api: Api) -> None
         api.put("/v1/coordinate/update", {"Node": node, "Coord": coordinate})
     console.visit("nodes?node=frankfurt-app1")
     expect(console.row("frankfurt-app2")).to_contain_text("42 ms")
+
+
+def test_a_pod_is_shown_with_its_namespace_and_its_own_address(console: Console, api: Api) -> None:
+    register_pod(api, "orders-7d9c6b5f4-x2k8q", "10.244.1.17")
+    for address, text in {
+        "services?service=orders": "10.244.1.17:8080",
+        "nodes?node=k1-virtual": "Kubernetes, no agent",
+    }.items():
+        console.visit(address)
+        console.shows(text)
+        for cell in ("orders-7d9c6b5f4-x2k8q", "retail"):
+            expect(console.page.get_by_role("cell", name=cell, exact=True).first).to_be_visible()
+        expect(console.page.get_by_role("main")).not_to_contain_text("127.0.0.1")
 
 
 def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None:

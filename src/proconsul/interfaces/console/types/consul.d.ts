@@ -16,6 +16,7 @@ export interface Service {
   Address: string;
   Port: number;
   Tags: string[] | null;
+  Meta?: Record<string, string> | null;
   Proxy?: { DestinationServiceName?: string; DestinationServiceID?: string };
 }
 

@@ -11,7 +11,7 @@ import { anchor, card, chips, facts, heading, note } from "../parts/layout.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Check, Coordinate, NodeInfo, Service} from "../../types/consul.js" */
+/** @import {CatalogNode, Check, Coordinate, NodeInfo, Service} from "../../types/consul.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const RIGHTS = "`node:read`";
@@ -40,6 +40,36 @@ export function checkSummary(checks) {
   return status(toneOf(state), state === "passing" ? `${amount} passing` : `${amount} of ${checks.length} ${state}`);
 }
 
+/**
+ * Returns the columns for instances that consul-k8s has registered, or none if no row is a pod.
+ * @template Row
+ * @param {Row[]} rows
+ * @param {(row: Row) => Service} serviceOf
+ */
+export function podColumns(rows, serviceOf) {
+  const meta = (/** @type {string} */ key) => (/** @type {Row} */ row) => serviceOf(row).Meta?.[key];
+  if (!rows.some(meta("pod-name"))) return [];
+  return [
+    { name: "Pod", width: "max(15vw, 120px)", cell: meta("pod-name") },
+    { name: "Namespace", kind: /** @type {const} */ ("wide"), width: "110px", cell: meta("k8s-namespace") },
+  ];
+}
+
+/**
+ * Returns true for the node on which consul-k8s registers pods. It has no agent.
+ * @param {CatalogNode} row
+ */
+function isSynthetic({ Meta }) {
+  return Meta?.["synthetic-node"] === "true";
+}
+
+/** @param {CatalogNode} row */
+function addressOf(row) {
+  if (!isSynthetic(row)) return row.Address;
+  const isPlaceholder = row.Address === "127.0.0.1";
+  return html`${!isPlaceholder && `${row.Address} `}<span class="muted">Kubernetes, no agent</span>`;
+}
+
 /** @param {NodeInfo} row */
 function metadata({ Meta }) {
   return Object.entries(Meta ?? {})
@@ -64,7 +94,7 @@ function nodeList(all, dc) {
       ${table("Nodes", rows, [
         { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node }), Node) },
         { name: "Checks", cell: (row) => checkSummary(row.Checks) },
-        { name: "Address", kind: "wide", cell: (row) => row.Address },
+        { name: "Address", kind: "wide", cell: addressOf },
         { name: "Services", kind: "wide", width: "100px", cell: (row) => row.Services.length },
         { name: "Metadata", kind: "wide", width: "30%", cell: (row) => chips(metadata(row), 3) },
       ])}
@@ -89,12 +119,12 @@ function node(name, dc) {
             ${card(
               "Node",
               facts([
-                ["Address", row.Address],
+                ["Address", addressOf(row)],
                 ["ID", row.ID],
                 ["Metadata", chips(metadata(row), 64)],
               ]),
             )}
-            ${card("Network distance", distances(name, dc))}
+            ${!isSynthetic(row) && card("Network distance", distances(name, dc))}
           </div>
         </div>`;
     }),
@@ -124,10 +154,12 @@ function serviceTable(rows, dc) {
   const address = (/** @type {Service} */ row) =>
     link("services", { dc, service: row.Proxy?.DestinationServiceName || row.Service });
   if (!rows.length) return empty("services", "None is registered on this node.", "`service:read`");
+  const pods = podColumns(rows, (row) => row);
   return table("Services", rows, [
-    { name: "Instance", cell: (row) => anchor(address(row), row.ID) },
+    { name: "Instance", cell: (row) => anchor(address(row), row.Meta?.["pod-name"] ? row.Service : row.ID) },
+    ...pods,
     { name: "Port", width: "90px", cell: (row) => row.Port },
-    { name: "Tags", kind: "wide", cell: (row) => chips(row.Tags, 3) },
+    { name: "Tags", kind: "wide", width: pods.length ? "14%" : undefined, cell: (row) => chips(row.Tags, 3) },
   ]);
 }
 

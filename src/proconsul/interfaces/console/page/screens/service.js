@@ -11,10 +11,11 @@ import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { editIntention, intentionTable } from "./intentions.js";
-import { checkSummary } from "./nodes.js";
+import { checkSummary, podColumns } from "./nodes.js";
 
 /** @import {Check, Instance} from "../../types/consul.js" */
 /** @import {Call, Remark} from "../../types/inventory.js" */
+/** @import {Column} from "../parts/table.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const CALLS_MAX = 50;
@@ -99,8 +100,12 @@ function instances(name, dc) {
   const sidecars = watch(path`health/connect/${name}`, { dc }).value ?? [];
   return answered(feed, CATALOG_READ, (rows) => {
     if (!rows?.length) return empty("instances", `The service is not registered in ${dc}.`, CATALOG_READ);
+    const pods = podColumns(rows, (row) => row.Service);
+    /** @type {Column<Instance>} The ID of a pod's instance only repeats its name. */
+    const id = { name: "Instance", kind: "wide", cell: (row) => row.Service.ID };
     return table("Instances", rows, [
-      { name: "Instance", kind: "wide", cell: (row) => row.Service.ID },
+      ...(rows.every((row) => row.Service.Meta?.["pod-name"]) ? [] : [id]),
+      ...pods,
       { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node.Node }), Node.Node) },
       {
         name: "Address",
@@ -108,7 +113,12 @@ function instances(name, dc) {
         cell: ({ Node, Service }) => `${Service.Address || Node.Address}:${Service.Port}`,
       },
       { name: "Checks", cell: (row) => checkSummary(checksOf(row, sidecars)) },
-      { name: "Output", kind: "wide", width: "34%", cell: (row) => failingOutput(checksOf(row, sidecars)) },
+      {
+        name: "Output",
+        kind: "wide",
+        width: pods.length ? "24%" : "34%",
+        cell: (row) => failingOutput(checksOf(row, sidecars)),
+      },
     ]);
   });
 }
