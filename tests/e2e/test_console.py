@@ -500,6 +500,18 @@ def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None
     expect(console.row("dc1/s1")).to_have_count(0)
 
 
+def test_a_spoke_has_arrows_only_to_its_relay(console: Console, api: Api) -> None:
+    path, arrows = "/v1/operator/federation/relays", console.page.locator(".map .route.good")
+    api.put(path, {"Relays": ["frankfurt"], "AddSpokes": ["singapore"]})
+    try:
+        console.visit("federation")
+        console.shows("via frankfurt")
+        expect(console.page.locator(".map .route")).to_have_count(4)
+    finally:
+        api.put(path, {"Relays": []})
+    expect(arrows).to_have_count(6)
+
+
 def test_a_rotation_of_the_root_is_followed(console: Console, api: Api) -> None:
     console.visit("certificates")
     console.shows("Intermediate of virginia")
