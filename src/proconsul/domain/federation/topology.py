@@ -47,6 +47,11 @@ class Topology(Struct, frozen=True, order=True):
         direct = (destination,) if self.has_link(source, destination) else ()
         return *direct, *(name for name in self.relays if name not in (source, destination))
 
+    def applies(self, source: str, destination: str, *, runs_consul: bool) -> bool:
+        """Returns False for a destination of Consul, unless it has a role or `source` is a spoke."""
+        has_role = destination in self.relays or destination in self.spokes
+        return has_role or source in self.spokes or not runs_consul
+
     def cut_off(self, lost: Collection[str]) -> tuple[str, ...]:
         """Returns the spokes that reach nobody without these datacenters."""
         has_relay = any(name not in lost for name in self.relays)

@@ -91,9 +91,7 @@ class FederationStateEndpoints:
                 hops = {
                     name: topology.next_hops(here, name)
                     for name in found
-                    if name in (*topology.relays, *topology.spokes)
-                    or here in topology.spokes
-                    or not self._routes.runs_consul(name)
+                    if topology.applies(here, name, runs_consul=self._routes.runs_consul(name))
                 }
                 response = replace(response, next_hops=hops, is_relay=here in topology.relays)
             index = max(index, metadata.row(ROLES.key()).modify_index)

@@ -78,6 +78,11 @@ class Vantage:
         return [g for g in known if not ours or g in ours or g.address not in theirs]
 
     def next_hops(self, datacenter: str) -> tuple[str, ...]:
-        """Returns the datacenters that our gateways may dial for this one. Consul is dialled directly."""
-        is_direct = datacenter == self.datacenter or self.runs_consul(datacenter)
-        return (datacenter,) if is_direct else self.topology.next_hops(self.datacenter, datacenter)
+        """Returns the datacenters that our gateways may dial for this one."""
+        here, topology = self.datacenter, self.topology
+        applies = topology.applies(here, datacenter, runs_consul=self.runs_consul(datacenter))
+        return (
+            topology.next_hops(here, datacenter)
+            if applies and datacenter != here
+            else (datacenter,)
+        )
