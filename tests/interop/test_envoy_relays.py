@@ -16,9 +16,8 @@ from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.transport.routes import next_hop
-from proconsul.mesh.envoy import relays
+from proconsul.mesh.envoy import clusters, relays
 from proconsul.mesh.envoy.assembly import Assembly
-from proconsul.mesh.envoy.clusters import TCP_KEEPIDLE
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import (
@@ -145,7 +144,7 @@ async def test_a_relay_with_a_host_name_and_two_addresses_logs_calls_but_no_chec
     )
     triangle.host, triangle.options = (
         "localhost",
-        ProxyOptions(logs=logs, keepalive={TCP_KEEPIDLE: 9}),
+        ProxyOptions(logs=logs, keepalive={clusters.TCP_KEEPIDLE: 9}),
     )
     triangle.more_binds["b"] = [Bind("another", "127.0.0.2", free_port())]
     for name in "cba":
@@ -161,6 +160,25 @@ async def test_a_relay_with_a_host_name_and_two_addresses_logs_calls_but_no_chec
     # The test may have asked for the route before its gateway had the setting.
     assert {line for line in lines if not line.startswith("route.")} == {*NAMES}
     assert all(lines.count(name) >= 3 for name in NAMES)
+
+
+async def test_a_full_relay_refuses_further_calls_and_keeps_the_open_ones(
+    triangle: Triangle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub, context = Topology(1, ("b",), ("a",)), triangle.backend.client_context
+    triangle.configure("a", hub)
+    monkeypatch.setattr(clusters, "CONNECTIONS_MAX", 5)
+    monkeypatch.setattr(relays, "CHECKS_RESERVED", 3)
+    triangle.configure("b", hub)
+    await triangle.takes("b")
+    await triangle.has_checked("a")
+    clients = await triangle.calls() + await triangle.calls()
+    with pytest.raises(OSError):  # noqa: PT011 - a reset or an end of the stream
+        await connect(triangle.addresses["a"], context, NAMES[1])
+    await asyncio.sleep(3 * relays.CHECK_INTERVAL_S)
+    for client in clients:
+        assert await client.request("hello") == "c:hello"
+        await client.close()
 
 
 async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated(

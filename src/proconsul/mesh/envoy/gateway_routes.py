@@ -69,7 +69,9 @@ def transit_resources(
         yield from clusters.with_endpoints(
             cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
         )
-        chains.append(_chain(name, route.server_names, _forward(route, name)))
+        chains.append(
+            _chain(name, route.server_names, relays.transit_limit(name), _forward(route, name))
+        )
         chains.append(_check_chain(route.check_name, name))
     if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
         chains.append(_chain("route", names, relays.reliable_banner(RELAY_PREFIX + datacenter)))

@@ -12,6 +12,9 @@ from envoy.config.core.v3.base_pb2 import TransportSocket
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain, ListenerFilter
 from envoy.extensions.filters.http.router.v3.router_pb2 import Router
 from envoy.extensions.filters.listener.proxy_protocol.v3.proxy_protocol_pb2 import ProxyProtocol
+from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 import (
+    ConnectionLimit,
+)
 from envoy.extensions.filters.network.http_connection_manager.v3 import (
     http_connection_manager_pb2 as http_pb2,
 )
@@ -34,6 +37,8 @@ UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
 """The statistics prefixes of filters without access logs. The transit listener logs each relayed stream."""
 CHECK_INTERVAL_S, CHECK_TIMEOUT_S = 1.5, 2.75
 """Two checks in a row must fail, which takes at most 7.2 s. One survives a lost packet on each hop."""
+CHECKS_RESERVED = 1024
+"""So many connections of a relay's circuit breaker for a destination are only for checks."""
 POOLED_S_MAX = 40.0
 """After this time, a sidecar sends new HTTP requests on a new connection. Running ones are not cut."""
 
@@ -92,6 +97,13 @@ def mark_detours(cluster: Cluster) -> None:
     cluster.transport_socket_matches.add(name="relay", transport_socket=socket).match.update(
         RELAY_MATCH
     )
+
+
+def transit_limit(cluster: str) -> Filter:
+    """Returns a filter that refuses calls before checks would fail, which would close all connections."""
+    calls_max = clusters.CONNECTIONS_MAX - CHECKS_RESERVED
+    limit = ConnectionLimit(stat_prefix=cluster, max_connections={"value": calls_max})
+    return listeners.network_filter("connection_limit", limit)
 
 
 def transit_chain() -> bytes:
