@@ -27,6 +27,9 @@ SHRUNK = {
     ),
 }
 SHRUNK_FOR_SOAK = {
+    "a server's primary_gateways lead through a removed relay": (
+        "100000021 single:spoke single:relay single; move_gateway dc3 +40; remove dc2 +0"
+    ),
     "the gateways of a spoke and of its relay move at once": (
         "100000000 single single:relay single:spoke; move_gateway dc2 +0; move_gateway dc3 +1"
     ),

@@ -81,7 +81,7 @@ class GatewayLocator:
         self.topology = Topology()
         """It counts from the next `update`. The gateways of relays then stand in for the primary's."""
         self._unlinked: frozenset[Address] = frozenset()
-        """With relays: the gateways that are on no route to the primary, such as a former relay's."""
+        """Once relays were named: the gateways on no route to the primary, such as a former relay's."""
         self._rng = rng
         self._fallback: tuple[Address, ...] = ()
         self._replicated: tuple[Address, ...] = ()
@@ -92,8 +92,8 @@ class GatewayLocator:
         """The last gateways that each datacenter had, by datacenter. Used only for explanations."""
         self._with_gateways: frozenset[str] = frozenset()
         self._failed: dict[tuple[Address, str], float] = {}
-        self._bypassed: set[str] = set()
-        """The datacenters to which connections may be open that do not pass our own gateways."""
+        self.bypassed: set[str] = set()
+        """The datacenters that were dialled past our own gateways, until `RouteMonitor` has undone that."""
         self._replication_failures = 0
         self._is_leader = False
         self._logged = ""
@@ -127,7 +127,7 @@ class GatewayLocator:
         self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}
         others = (
-            self._last_registered.keys() - {*hops} if self.topology.relays and in_primary else ()
+            self._last_registered.keys() - {*hops} if self.topology.version and in_primary else ()
         )
         self._unlinked = frozenset(at for name in others for at in self._last_registered[name])
         if (new_local, new_replicated) == (self._local, self._replicated):
@@ -175,17 +175,9 @@ class GatewayLocator:
     def worked(self, gateway: Gateway, datacenter: str) -> None:
         """Reports that a dial through `gateway` towards `datacenter` succeeded."""
         if gateway.source is not GatewaySource.CATALOG:
-            self._bypassed.add(datacenter)
+            self.bypassed.add(datacenter)
         if self._failed.pop((gateway.address, datacenter), None) is not None:
             log.info("mesh gateway %s works again towards %s", gateway, datacenter)
-
-    def end_bypass(self, gateway: Gateway, datacenter: str) -> bool:
-        """Reports that a local gateway has a route. Returns True if connections should move back to it."""
-        if datacenter not in self._bypassed or not self.in_normal_state:
-            return False
-        self._bypassed.discard(datacenter)
-        self.worked(gateway, datacenter)
-        return True
 
     # -- queries of the dialer and of the status report ----------------------------------
 

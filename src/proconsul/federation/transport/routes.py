@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from proconsul.domain.federation.gateway_banner import (
+    BANNER_NODE,
     BANNER_PREFIX,
     RELAY_PREFIX,
     ROUTE_NODE,
@@ -19,7 +20,7 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.topology import Topology
-from proconsul.federation.transport.locator import Gateway, GatewayLocator, GatewaySource
+from proconsul.federation.transport.locator import GatewayLocator, GatewaySource
 from proconsul.net import tcp
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
@@ -69,15 +70,19 @@ class RouteMonitor:
         self._context, self._locator, self._retire = context, locator, retire
         self._hops: dict[tuple[str, Address], str] = {}
         """The last result of `next_hop`, by destination and local gateway."""
+        self._dropped: set[str] = set()
+        """The destinations that have just lost their relays. Envoy gets one interval to follow."""
         self._detours: dict[str, bool] = {}
 
     async def run(self) -> None:
-        """Probes while there are relays, until it is cancelled."""
+        """Probes once relays were named, until it is cancelled."""
         membership = self._context.membership
         while True:
-            record = membership.current
-            await self._probe(topology := record.roles.topology)
-            await (asyncio.sleep(INTERVAL_S) if topology.relays else membership.next_change(record))
+            while not (topology := membership.current.roles.topology).version:
+                await membership.next_change(membership.current)
+            bypasses = map(self._end_bypass, sorted(self._locator.bypassed))
+            await run_concurrently("routes", [self._probe(topology), *bypasses])
+            await asyncio.sleep(INTERVAL_S)
 
     async def _probe(self, topology: Topology) -> None:
         context, here = self._context, self._context.datacenter
@@ -98,16 +103,28 @@ class RouteMonitor:
             self._hops,
             dict(zip(pairs, await run_concurrently("routes", probes), strict=True)),
         )
-        moved = {name for name, at in before.keys() - self._hops.keys() if before[name, at] != name}
-        for (name, at), hop in self._hops.items():
-            # While our gateway had no route, a server may have dialled a relay's gateway itself.
-            if hop and (
-                self._locator.end_bypass(Gateway(at), name) or hop != before.get((name, at))
-            ):
-                moved.add(name)
-        for name in moved:
+        moved = {
+            name for (name, at), hop in self._hops.items() if hop and hop != before.get((name, at))
+        }
+        for name in moved | self._dropped:
             self._retire(name)
+        self._dropped = {
+            name for name, at in before.keys() - self._hops.keys() if before[name, at] != name
+        }
         self._report(topology)
+
+    async def _end_bypass(self, name: str) -> None:
+        """While our gateways had no route, this server may have dialled a relay's gateway itself."""
+        locator, now = self._locator, asyncio.get_running_loop().time()
+        ours = [row for row in locator.known(name) if row.source is GatewaySource.CATALOG]
+        if ours and locator.in_normal_state:
+            gateway = ours[int(now / INTERVAL_S) % len(ours)]
+            sni = server_name(name, self._context.config.identity.domain, BANNER_NODE)
+            with suppress(ProconsulError, OSError, ValueError):
+                if await read_banner(gateway.address, sni, now + TIMEOUT_S):
+                    locator.bypassed.discard(name)
+                    locator.worked(gateway, name)
+                    self._retire(name)
 
     def _report(self, topology: Topology) -> None:
         """A detour is any route but the first choice, so a spoke's first relay is none."""
