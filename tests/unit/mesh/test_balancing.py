@@ -9,7 +9,15 @@ from typing import Any
 
 import pytest
 
-from proconsul.mesh.dataplane.balancing import PINNED_S, SETTLE_S, SHED_MAX, STALE_S, Balancer
+from proconsul.mesh.dataplane.balancing import (
+    MOVING_S,
+    PINNED_S,
+    SETTLE_S,
+    SHED_MAX,
+    STALE_S,
+    Balancer,
+)
+from proconsul.mesh.envoy.errors import ProxyShedError
 from proconsul.settings.limits import Performance
 from proconsul.telemetry.metrics import Metrics
 
@@ -21,12 +29,16 @@ class Server:
         self.has_leader, self.shed, self._stack = True, list[int](), ExitStack()
         context: Any = SimpleNamespace(
             store=SimpleNamespace(catalog=SimpleNamespace(count_proxies=lambda: 90)),
-            config=SimpleNamespace(performance=Performance(enable_xds_load_balancing=is_enabled)),
+            config=SimpleNamespace(
+                identity=SimpleNamespace(node_id=0),
+                performance=Performance(enable_xds_load_balancing=is_enabled),
+            ),
             stall=SimpleNamespace(is_behind=False),
             contact=lambda: (self.has_leader, 0),
             metrics=Metrics(),
         )
-        self._balancer = Balancer(context, lambda: [context] * servers)
+        self.ready: list[Any] = [SimpleNamespace(id=number) for number in range(servers)]
+        self._balancer = Balancer(context, self.ready.copy)
         self._now = asyncio.get_running_loop().time()
         self._balancer._clock = lambda: self._now
         for proxy in range(90):
@@ -58,13 +70,30 @@ async def test_the_streams_of_a_crashed_server_displace_none_before_gossip_notic
     assert not server.shed_within(SETTLE_S - 1)
 
 
+async def test_a_shed_proxy_is_refused_until_its_dataplane_has_had_time_to_change_servers() -> None:
+    server = Server(3)
+    proxy = server.shed_within(SETTLE_S)[0]
+    server.shed_within(MOVING_S - 1)
+    with pytest.raises(ProxyShedError):
+        server.connect(proxy)
+
+
+@pytest.mark.parametrize(("servers", "leaver", "shed"), [(3, 0, 90), (3, 1, 0), (1, 0, 0)])
+async def test_a_server_that_leaves_sheds_all_streams_unless_it_is_the_last(
+    servers: int, leaver: int, shed: int
+) -> None:
+    server = Server(servers)
+    del server.ready[leaver]
+    assert len(server.shed_within(1)) == shed
+
+
 async def test_proxies_that_return_may_stay() -> None:
     server, shed = Server(3), []
-    for _ in range(int(PINNED_S)):
-        for proxy in server.shed_within(1):
-            shed.append(proxy)
+    for second in range(int(PINNED_S)):
+        shed.append(server.shed_within(1))
+        for proxy in shed[second - int(MOVING_S)] if second >= MOVING_S else ():
             server.connect(proxy)
-    assert sorted(shed) == list(range(90))
+    assert sorted(proxy for batch in shed for proxy in batch) == list(range(90))
 
 
 @pytest.mark.parametrize(("servers", "is_enabled"), [(1, True), (3, False)])

@@ -1,7 +1,7 @@
 """Spreads the xDS streams of proxies without agents over the servers.
 
 consul-dataplane changes servers when a stream ends with `RESOURCE_EXHAUSTED`. As in Consul, a server keeps
-its share of all proxies plus 10%. Unlike Consul, it refuses no stream for that reason: after a crash the
+its share of all proxies plus 10%. Unlike Consul, it refuses no new proxy for that reason: after a crash the
 share is too small until gossip notices, and some proxies can reach only one server.
 """
 
@@ -16,6 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.mesh.envoy.errors import ProxyShedError
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 
@@ -25,8 +26,10 @@ SHED_MAX = 10
 """The most streams that are shed in one interval. Another server has to compute each of them."""
 SETTLE_S = 15.0
 """A younger stream is neither counted nor shed, so that gossip first notices if a server has failed."""
+MOVING_S = 10.0
+"""A proxy that was shed is refused for this long. Envoy retries sooner than its dataplane changes servers."""
 PINNED_S = 600.0
-"""A proxy that returns after it was shed may stay for this long."""
+"""A proxy that still returns after that may stay for this long."""
 STALE_S = 15.0
 """A server that has not heard from a leader for this long sheds all streams, since it misses changes."""
 
@@ -47,15 +50,16 @@ class Balancer:
         self._context, self._ready_servers = context, ready_servers
         self._clock = asyncio.get_running_loop().time
         self._streams: dict[Shed, _Stream] = {}
-        self._pinned: dict[Hashable, float] = {}
-        """The time until which each proxy may stay."""
+        self._shed_at: dict[Hashable, float] = {}
         self._last_contact = self._clock()
         self.servers = ready_servers()
         self.servers_changed = Signal()
 
     @contextmanager
     def serving(self, proxy: Hashable, shed: Shed) -> Iterator[None]:
-        """Counts a stream. `shed(reason)` is called at most once, and must end it."""
+        """Counts a stream, or raises `ProxyShedError`. `shed(reason)` must end it, and is called once."""
+        if self._clock() - self._shed_at.get(proxy, -math.inf) < MOVING_S:
+            raise ProxyShedError("this server has just shed this proxy, please try another")
         self._streams[shed] = _Stream(proxy, self._clock())
         try:
             yield
@@ -65,23 +69,31 @@ class Balancer:
     async def run(self) -> None:
         """Follows the servers and sheds streams, until it is cancelled."""
         while True:
-            if (servers := self._ready_servers()) != self.servers:
-                self.servers = servers
-                self.servers_changed.fire()
             self._balance(self._clock())
             await asyncio.sleep(INTERVAL_S)
 
+    def _follow_servers(self, now: float) -> None:
+        """A server that leaves sheds all streams, while it still answers the DNS queries of their pods."""
+        if (servers := self._ready_servers()) == self.servers:
+            return
+        gone = {server.id for server in self.servers} - {server.id for server in servers}
+        self.servers = servers
+        self.servers_changed.fire()
+        if servers and self._context.config.identity.node_id in gone:
+            self._end(list(self._streams), "this server is leaving, please try another", now)
+
     def _balance(self, now: float) -> None:
+        self._follow_servers(now)
         context = self._context
         share = math.ceil(
             context.store.catalog.count_proxies() * MARGIN / max(len(self.servers), 1)
         )
         context.metrics.gauge("consul.xds.server.idealStreamsMax", share)
-        self._pinned = {proxy: until for proxy, until in self._pinned.items() if until > now}
+        self._shed_at = {proxy: at for proxy, at in self._shed_at.items() if now - at < PINNED_S}
         if context.contact()[0] and not context.stall.is_behind:
             self._last_contact = now
         if now - self._last_contact > STALE_S:
-            self._pinned.clear()
+            self._shed_at.clear()
             self._shed(SHED_MAX, "this server does not follow a leader, please try another", now)
         elif len(self.servers) > 1 and context.config.performance.enable_xds_load_balancing:
             excess = max(
@@ -93,9 +105,12 @@ class Balancer:
         movable = (
             shed
             for shed, stream in self._streams.items()
-            if now - stream.began >= SETTLE_S and stream.proxy not in self._pinned
+            if now - stream.began >= SETTLE_S and stream.proxy not in self._shed_at
         )
-        for shed in list(islice(movable, min(count, SHED_MAX))):
-            self._pinned[self._streams.pop(shed).proxy] = now + PINNED_S
+        self._end(list(islice(movable, min(count, SHED_MAX))), reason, now)
+
+    def _end(self, streams: list[Shed], reason: str, now: float) -> None:
+        for shed in streams:
+            self._shed_at[self._streams.pop(shed).proxy] = now
             self._context.metrics.incr("consul.xds.server.streamDrained")
             shed(reason)
