@@ -22,6 +22,7 @@ help:
 	@echo "make dist           the wheel and the Debian packages, into dist"
 	@echo "make soak           longer proofs than CI has time for, over an hour"
 	@echo "make interop-current CONSUL=path   all roles and a rolling migration beside that Consul"
+	@echo "make interop-kubernetes CHART=path CONSUL_K8S=path DATAPLANE=path KUBE_BIN=path   HashiCorp's Helm chart with our image"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"
@@ -61,7 +62,7 @@ unit: setup
 	@TMPDIR=$$(mktemp -d) && export TMPDIR && trap 'rm -rf "$$TMPDIR"' EXIT && trap 'exit 130' INT TERM && \
 	PYTHONHASHSEED=$(or $(EXPLORE),1) $(BIN)/python -m pytest -n $(PYTEST_JOBS) --dist worksteal -q --timeout=300 \
 	  --randomly-seed=$(or $(EXPLORE),1) $(if $(EXPLORE),--hypothesis-seed=$(EXPLORE)) --basetemp="$$TMPDIR/t" \
-	  -m "$(MARKS)" --ignore=tests/interop --ignore=tests/e2e --ignore=tests/current $(ARGS)
+	  -m "$(MARKS)" --ignore=tests/interop --ignore=tests/e2e --ignore=tests/current --ignore=tests/kubernetes $(ARGS)
 
 interop: setup peers
 	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not soak" tests/interop $(ARGS)
@@ -72,6 +73,16 @@ interop-current: setup peers
 	@$(CONSUL) version | sed -n 1p
 	PROCONSUL_REQUIRE_PEERS=1 PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL) \
 	  $(PEERS_PYTEST) -n $(PYTEST_JOBS) --dist loadfile --timeout=1800 -raP tests/current $(ARGS)
+
+# HashiCorp's chart and programs, which the project does not ship either. CONSUL=path adds federations with Consul
+KUBERNETES_PATHS := CHART CONSUL_K8S DATAPLANE KUBE_BIN
+.PHONY: interop-kubernetes
+interop-kubernetes: setup peers
+	$(foreach name,$(KUBERNETES_PATHS),$(if $(wildcard $($(name))),,$(error Give an existing path as $(name)=. See "Kubernetes" in CONTRIBUTING.md)))
+	@grep '^version' $(CHART)/Chart.yaml && $(CONSUL_K8S) version && $(DATAPLANE) -version && $(KUBE_BIN)/kube-apiserver --version
+	$(foreach name,$(KUBERNETES_PATHS),PROCONSUL_$(name)=$(abspath $($(name)))) \
+	  PROCONSUL_REQUIRE_PEERS=1 PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL) \
+	  $(PEERS_PYTEST) -p no:xdist --timeout=1800 -vv -raP tests/kubernetes $(ARGS)
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers

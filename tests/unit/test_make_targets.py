@@ -38,7 +38,7 @@ def runs(goal: str, folder: str, marks: set[str]) -> int:
     return count
 
 
-@pytest.mark.parametrize("folder", sorted(FOLDERS - {"current"}))
+@pytest.mark.parametrize("folder", sorted(FOLDERS - {"current", "kubernetes"}))
 def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
     for chosen in itertools.product((False, True), repeat=len(MARKS)):
         marks = set(itertools.compress(MARKS, chosen))
@@ -51,6 +51,11 @@ def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
             assert runs("soak", folder, marks), marks
         else:
             assert in_ci == 1, marks
+
+
+@pytest.mark.parametrize("folder", ["current", "kubernetes"])
+def test_tests_of_programs_that_are_given_by_path_run_only_on_request(folder: str) -> None:
+    assert not any(runs(goal, folder, set()) for goal in ("unit", "test-all", "soak"))
 
 
 def test_make_test_has_a_federation_and_needs_neither_peers_nor_root() -> None:
