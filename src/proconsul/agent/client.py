@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from operator import eq
 from typing import TYPE_CHECKING, Any, cast
 
 from proconsul.acl.remote_rows import Environment
@@ -179,19 +180,32 @@ class ClientCore:
         """
         while True:
             await asyncio.sleep(REJOIN_S)
-            self._ask_namesakes()
+            await self._follow_successors()
             if self.is_ready() or not self._failed_servers:
                 continue
             if self._rng.random() * self.lan.member_count() < REJOINS_MAX:
                 with suppress(ProconsulError):
                     await self.lan.join([self._rng.choice(list(self._failed_servers.values()))])
 
-    def _ask_namesakes(self) -> None:
-        """Gossip ignores a second server of one name, which may prove that it has replaced the first."""
-        if (namesakes := self.lan.take_namesakes()) and self.server_keys:
-            for server in self.router.servers(self.config.identity.datacenter):
-                if claimed := namesakes.get(server.node):
-                    self.server_keys.ask((claimed[0], server.address[1]))
+    async def _follow_successors(self) -> None:
+        """Gossip ignores a second server of one name, which may prove that it has replaced the first.
+
+        If the first one regains the name before the join, the join reports the conflict again.
+        """
+        if not (namesakes := self.lan.take_namesakes()) or not self.server_keys:
+            return
+        for server in self.router.servers(self.config.identity.datacenter):
+            claimed = namesakes.get(server.node)
+            if claimed and await self.server_keys.is_replaced(server.destination, claimed[0]):
+                log.warning(
+                    "a replaced server is still in gossip, stop it: server=%s address=%s successor=%s",
+                    server.node, server.address[0], claimed[0],
+                )  # fmt: skip
+                with suppress(ProconsulError):
+                    await self.lan.exclude(partial(eq, server.node))
+                    await self.lan.exclude(lambda _name: False)
+                    self._failed_servers[server.node] = host_port(claimed)  # until it has joined
+                    await self.lan.join([host_port(claimed)])
 
     async def _measure(self) -> None:
         while True:

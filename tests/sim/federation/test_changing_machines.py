@@ -188,6 +188,30 @@ def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redi
     assert old.http("GET", "/v1/kv/later").status == 404
 
 
+def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
+    federation: Federation,
+) -> None:
+    s1, app, old = federation["s1"], federation["app"], federation["t1"]
+    old.power_off()
+    federation.until(lambda: s1.try_run("members -wan -status failed"))
+    new = federation.machine("dc2", "t1", BOTH)
+    assert new.set_up(f"-start-empty -join {federation.invite('dc2')}")
+    assert app.converge(f"-via {new.address}")
+    until_whole(federation)
+    s1.run("tls ca rotate")
+    new.power_off()
+    old.power_on()
+    app.restart()
+    federation.sleep(2)
+    assert f"({old.address}:8300): peer's certificate" in app.try_run("kv put early yes").output
+    new.power_on()
+    federation.until(lambda: app.try_run("kv put later yes"), 45)
+    assert old.running
+    assert new.run("kv get later") == "yes\n"
+    old.stop("agent", "gateway")
+    until_whole(federation)
+
+
 def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: Federation) -> None:
     federation["s1"].power_off()
     (t1 := federation["t1"]).restart()

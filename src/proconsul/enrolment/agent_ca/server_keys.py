@@ -29,7 +29,7 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
-from proconsul.util.address import Address, host_port
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 
@@ -60,15 +60,33 @@ class ServerKeys:
 
         def refusal(peer: PeerInfo) -> str:
             if (reason := admission.refusal(peer)) and peer.key_id not in known:
-                self.ask(peer.address)
+                server = Destination(self._identity.datacenter, "", peer.address)
+                self.hints.add(host_port(peer.address), server, "")
             return reason
 
         self._tls.servers.refusal = refusal
         self._pool.refuse(refusal)
 
-    def ask(self, address: Address) -> None:
-        """Fetches the list of an unknown server once, in the background."""
-        self.hints.add(host_port(address), Destination(self._identity.datacenter, "", address), "")
+    async def is_replaced(self, server: Destination, claimant: str) -> bool:
+        """Returns True if the name has a successor, whose key only the IP address `claimant` presents.
+
+        Claims come from gossip, so a forged one must not displace a server that works.
+        """
+        datacenter, node = server.datacenter, server.node.lower()
+        other = Destination(datacenter, node, (claimant, server.address[1]))
+        if not await self._has_listed_key(other):
+            return False
+        keys = (row.key_id for row in self._record.machines.values())
+        has_successor = any(self._record.replacement(datacenter, node, key) for key in keys)
+        return has_successor and not await self._has_listed_key(server)
+
+    async def _has_listed_key(self, server: Destination) -> bool:
+        try:
+            peer = await self.fetch(server)
+        except (ProconsulError, TimeoutError):
+            return False
+        holders = self._record.members(server.datacenter, server.node.lower())
+        return any(row.key_id == peer.key_id for row in holders)
 
     async def _follow_hint(self, server: Destination, digest: str) -> None:
         if not digest:
@@ -77,8 +95,8 @@ class ServerKeys:
         elif digest != self._digest:
             await self.fetch(server)
 
-    async def fetch(self, server: Destination) -> None:
-        """Merges a server's list. Raises `ProconsulError`, `TimeoutError`."""
+    async def fetch(self, server: Destination) -> PeerInfo:
+        """Merges a server's list, and returns its sender. Raises `ProconsulError`, `TimeoutError`."""
         method, deadline = methods.AGENT_CA_SERVERS, asyncio.get_running_loop().time() + FETCH_S
         context = self._tls.for_introductions()
         body, peer = await self._caller.call_with(
@@ -92,6 +110,7 @@ class ServerKeys:
                 raise TlsUnlistedError(reason)
             await self._learn(view)
             self._digest = digest_of(view)
+        return peer
 
     async def _learn(self, view: Membership) -> None:
         known = self._record
