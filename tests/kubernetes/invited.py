@@ -73,7 +73,7 @@ def deny_and_allow(release: Release) -> None:
     release.configure(intentions("api", CALLERS_OF_API | {"web": "deny"}))
     try:
         release.wait_for_call("web", "api", *CLOSED)
-        print(release.wait_for_command("mesh why web api", "(?i)intention.*exit 1"))
+        release.wait_for_command("mesh why web api", "(?i)intention.*exit 1")
     finally:
         release.configure(intentions("api", CALLERS_OF_API))
     release.wait_for_call("web", "api", "api")

@@ -226,6 +226,7 @@ class Release:
         eventually(call_has_the_result)
 
     def _helm(self, command: list[str], *settings: str) -> None:
-        options = [f"--namespace={NAMESPACE}", *(f"--set={text}" for text in settings)]
+        options = [f"--namespace={NAMESPACE}"]
+        options += [f"--set-json={text}" if "=[" in text else f"--set={text}" for text in settings]
         self.cluster.helm(*command, "consul", str(given("CHART")), *options)
         self.cluster.wait_for_rollouts()

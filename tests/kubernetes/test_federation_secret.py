@@ -41,6 +41,16 @@ def check_calls(
     print(release.wait_for_command("federation status"))
 
 
+def check_terminating_gateway_object(release: Release) -> None:
+    """Only in a primary does consul-k8s give the gateway its permissions. The target is a host name."""
+    release.deploy(*application("legacy", is_meshed=False))
+    node = {"Node": "outside", "Address": "legacy.default.svc.cluster.local"}
+    release.api().put("/v1/catalog/register", node | {"Service": {"Service": "legacy", "Port": 80}})
+    gateway = resource("TerminatingGateway", "terminating-gateway", services=[{"name": "legacy"}])
+    release.configure(gateway, intentions("legacy", {"api": "allow"}))
+    release.wait_for_call("api", "legacy.virtual.consul", "legacy")
+
+
 def test_a_cluster_is_the_primary_of_a_machine(
     tmp_path: Path, images: Object, program: str
 ) -> None:
@@ -49,9 +59,10 @@ def test_a_cluster_is_the_primary_of_a_machine(
         Cluster(node).running(images) as cluster,
     ):
         release = Release(cluster)
-        secret = release.install_primary()
+        secret = release.install_primary("terminatingGateways.enabled=true")
         machines.start_secondary(machine, release.token, secret)
         check_calls(release, "dc1", machine, "dc2")
+        check_terminating_gateway_object(release)
 
 
 def test_a_cluster_is_a_secondary_of_a_machine(

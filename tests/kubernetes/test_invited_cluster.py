@@ -153,7 +153,8 @@ def test_no_call_fails_while_the_leader_is_killed(release: Release, machine: Mac
         statuses = [server["status"]["containerStatuses"][0] for server in release.servers()]
         assert sorted(status["restartCount"] for status in statuses) == [0, 0, 1]
 
-    with disruptions.no_call_fails(release, machine, "api", "api.virtual.consul"):
+    # No .consul name is called: consul-dataplane drops DNS queries until it has found another server.
+    with disruptions.no_call_fails(release, machine, "api"):
         os.kill(disruptions.agent_pid(release, victim), signal.SIGKILL)
         eventually(has_restarted)
         disruptions.wait_for_spread(release, release.servers())

@@ -69,7 +69,5 @@ def test_after_a_promotion_of_the_cluster_helm_is_given_no_primary(
 ) -> None:
     with disruptions.no_call_fails(release, machine, "api"):
         print(machines.succeeds(machine, "proconsul federation promote dc2"))
-    release.upgrade(
-        "global.federation.primaryDatacenter=", "global.federation.primaryGateways=null"
-    )
+    release.upgrade("global.federation.primaryDatacenter=", "global.federation.primaryGateways=[]")
     check_new_pods(release, machine)
