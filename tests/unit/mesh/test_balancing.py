@@ -45,6 +45,7 @@ class Server:
             self.connect(proxy)
 
     def connect(self, proxy: int) -> None:
+        self._balancer.admit(proxy)
         self._stack.enter_context(self._balancer.serving(proxy, lambda _: self.shed.append(proxy)))
 
     def shed_within(self, seconds: float) -> list[int]:
@@ -103,5 +104,15 @@ async def test_without_balancing_only_the_loss_of_the_leader_sheds(
     server = Server(servers, is_enabled=is_enabled)
     assert not server.shed_within(60)
     server.has_leader = False
+    with pytest.raises(ProxyShedError, match="leader"):
+        server.connect(100)
     assert not server.shed_within(STALE_S - 1)
     assert len(server.shed_within(60)) == 90
+
+
+async def test_further_streams_of_one_proxy_displace_nobody() -> None:
+    server = Server(3)
+    server.shed_within(60)
+    for _ in range(200):
+        server.connect(89)
+    assert not server.shed_within(60)

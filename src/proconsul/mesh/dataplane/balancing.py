@@ -32,6 +32,7 @@ PINNED_S = 600.0
 """A proxy that still returns after that may stay for this long."""
 STALE_S = 15.0
 """A server that has not heard from a leader for this long sheds all streams, since it misses changes."""
+_NO_LEADER = "this server does not follow a leader, please try another"
 
 Shed = Callable[[str], None]
 
@@ -55,11 +56,16 @@ class Balancer:
         self.servers = ready_servers()
         self.servers_changed = Signal()
 
-    @contextmanager
-    def serving(self, proxy: Hashable, shed: Shed) -> Iterator[None]:
-        """Counts a stream, or raises `ProxyShedError`. `shed(reason)` must end it, and is called once."""
+    def admit(self, proxy: Hashable) -> None:
+        """Raises `ProxyShedError` for a new stream that belongs on another server."""
         if self._clock() - self._shed_at.get(proxy, -math.inf) < MOVING_S:
             raise ProxyShedError("this server has just shed this proxy, please try another")
+        if not self._follows_leader():  # Envoy may have newer intentions than this server
+            raise ProxyShedError(_NO_LEADER)
+
+    @contextmanager
+    def serving(self, proxy: Hashable, shed: Shed) -> Iterator[None]:
+        """Counts an authorized stream. `shed(reason)` must end it, and is called at most once."""
         self._streams[shed] = _Stream(proxy, self._clock())
         try:
             yield
@@ -71,6 +77,9 @@ class Balancer:
         while True:
             self._balance(self._clock())
             await asyncio.sleep(INTERVAL_S)
+
+    def _follows_leader(self) -> bool:
+        return self._context.contact()[0] and not self._context.stall.is_behind
 
     def _follow_servers(self, now: float) -> None:
         """A server that leaves sheds all streams, while it still answers the DNS queries of their pods."""
@@ -90,15 +99,14 @@ class Balancer:
         )
         context.metrics.gauge("consul.xds.server.idealStreamsMax", share)
         self._shed_at = {proxy: at for proxy, at in self._shed_at.items() if now - at < PINNED_S}
-        if context.contact()[0] and not context.stall.is_behind:
+        if self._follows_leader():
             self._last_contact = now
         if now - self._last_contact > STALE_S:
             self._shed_at.clear()
-            self._shed(SHED_MAX, "this server does not follow a leader, please try another", now)
+            self._shed(SHED_MAX, _NO_LEADER, now)
         elif len(self.servers) > 1 and context.config.performance.enable_xds_load_balancing:
-            excess = max(
-                sum(now - row.began >= SETTLE_S for row in self._streams.values()) - share, 0
-            )
+            settled = {row.proxy for row in self._streams.values() if now - row.began >= SETTLE_S}
+            excess = max(len(settled) - share, 0)
             self._shed(excess, "this server has too many xDS streams open, please try another", now)
 
     def _shed(self, count: int, reason: str, now: float) -> None:

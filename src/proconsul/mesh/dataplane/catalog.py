@@ -28,6 +28,7 @@ from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.catalog.central_config import merged_instance
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 
 
 class CatalogRegistry:
@@ -128,26 +129,27 @@ class CatalogSource:
 
         Raises `ProxyDeniedError`, `UnknownProxyError` after a deregistration, and `ProxyShedError`.
         """
+        key = go_lower(node), go_lower(proxy_id)
+        self._balancer.admit(key)
         registry = CatalogRegistry(self._store, self._tokens, node, proxy_id)
         following = self._queries.scope.supervise("registration", partial(registry.follow, token))
         try:
-            with self._balancer.serving(
-                (node, proxy_id), lambda why: registry.end(ProxyShedError(why))
-            ):
-                environment = self._environment_of(node, await registry.registration())
-                source = ProxySource(
-                    environment,
-                    self._queries,
-                    registry,
-                    lambda: token,
-                    registry.authorizer,
-                    self._shared,
-                )
-                async with aclosing(
-                    source.watch(proxy_id, token, naming_domain, stands_by=False)
-                ) as updates:
+            environment = self._environment_of(node, await registry.registration())
+            source = ProxySource(
+                environment,
+                self._queries,
+                registry,
+                lambda: token,
+                registry.authorizer,
+                self._shared,
+            )
+            async with aclosing(
+                source.watch(proxy_id, token, naming_domain, stands_by=False)
+            ) as updates:
+                yield await anext(updates)  # noqa: ASYNC119 - the caller uses aclosing
+                with self._balancer.serving(key, lambda why: registry.end(ProxyShedError(why))):
                     async for resources in updates:
-                        yield resources  # noqa: ASYNC119 - the caller uses aclosing
+                        yield resources  # noqa: ASYNC119 - the same
         finally:
             following.cancel()
 
