@@ -33,7 +33,7 @@ _KEYS: tuple[tuple[str, str, str], ...] = (
     ("enable-local-script-checks", "enable_local_script_checks", "Enables health check scripts from configuration file."),
     ("enable-script-checks", "enable_script_checks", "Enables health check scripts."),
     ("encrypt", "encrypt", "Provides the gossip encryption key."),
-    ("grpc-port", "ports.grpc", "Sets the gRPC API port to listen on (currently needed for Envoy xDS only)."),
+    ("grpc-port", "ports.grpc", "Sets the gRPC API port to listen on (for Envoy and consul-dataplane)."),
     ("grpc-tls-port", "ports.grpc_tls", "Sets the gRPC API port to listen on with TLS."),
     ("http-port", "ports.http", "Sets the HTTP API port to listen on."),
     ("https-port", "ports.https", "Sets the HTTPS API port to listen on."),

@@ -108,7 +108,7 @@ class ServerRoutes:
     def runs_consul(self, datacenter: str) -> bool:
         """Returns True if a known server of the datacenter is HashiCorp's, which cannot enrol.
 
-        Gossip has to do until one is verified, because that needs the route which this decides.
+        It relies on gossip until a server is verified, because verification needs the route chosen here.
         """
         if self._context.config.agent_ca.enabled:
             return False

@@ -29,7 +29,7 @@ class Ports(SettingGroup, frozen=True):
     http: int = HTTP_PORT
     """The HTTP API and the console."""
     https: int = -1
-    """gRPC with TLS. It needs a certificate, and is usually 8501."""
+    """The HTTP API and the console with TLS. It needs a certificate, and is usually 8501."""
     grpc: Annotated[int, Setting(dev=GRPC_PORT)] = -1
     """xDS for Envoy, and on servers the API of consul-dataplane, usually 8502. It has no TLS, except in
     [files for Consul before 1.14](../how-to/operating.md#of-the-https-and-grpc-ports)."""

@@ -230,7 +230,7 @@ class ConfigEntryQueries:
         return IndexedGenericConfigEntries(entries=tuple(entries), opaque=tuple(lacking))
 
     def get(self, kind: str, name: str) -> QueryResult[c.ConfigEntry | None]:
-        """Returns one entry, and the watch of all. The case of letters in its name does not matter."""
+        """Returns one entry, and a watch for all entries. The name is case-insensitive."""
         return self._result(kind, self.find(kind, name))
 
     def find(self, kind: str, name: str) -> c.ConfigEntry | None:

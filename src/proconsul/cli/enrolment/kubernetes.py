@@ -32,7 +32,7 @@ def check_cluster(api_server: str, namespace: str) -> None:
 def install_script(invitation: str, api_server: str, namespace: str, servers: int) -> str:
     """Returns a shell script that creates the Secret, and writes the values, which contain no secret.
 
-    It applies on the server's side, because `kubectl` would otherwise copy the Secret into an annotation.
+    It uses server-side apply, because `kubectl` would otherwise copy the Secret into an annotation.
     """
     line = InvitationLine.parse(invitation)
     return f"""\

@@ -30,14 +30,14 @@ def no_relay(here: str, obstacle: str) -> Hop:
 
 
 def relay_hop(probe: DatacenterProbe) -> Hop:
-    """Returns the hop of the relay that the probe has found in use. A detour is no failure."""
+    """Returns the hop of the relay that the probe has found in use. A detour is not a failure."""
     details = [Problem.of(probe.detour).reason] if probe.detour else []
     reason = f"The gateways reach {probe.datacenter} through {probe.via}.{_round_trip(probe)}"
     return Hop("relay", probe.via).works(reason).with_details(details, len(details))
 
 
 def with_route(hops: list[Hop], probe: DatacenterProbe) -> list[Hop]:
-    """Returns the hops of a call in the gateway mode `local`, with the route in use for the expected one."""
+    """Returns the hops of a call in the gateway mode `local`, updated with the route in use."""
     found: list[Hop] = []
     for hop in hops:
         if hop.hop == "remote-gateway" and probe.via:

@@ -13,7 +13,7 @@ CLUSTER = "kubernetes"
 ANY_NODE = "*"
 """The node in the row of a cluster's token, which belongs to no machine and ends with its datacenter."""
 NAMESPACE_TAG = "k8s"
-"""The Serf tag of a server in a pod. It only chooses the words of remedies, so it is not verified."""
+"""The Serf tag of a server in a pod. It only chooses the wording of remedies, so it is not verified."""
 _NAMESPACE = "[a-z0-9][a-z0-9-]{0,62}"
 _COMPONENT_METHOD = "-k8s-component-auth-method-"
 

@@ -21,7 +21,7 @@ class Topology(Struct, frozen=True, order=True):
     relays: tuple[str, ...] = ()
     """In the order of preference."""
     spokes: tuple[str, ...] = ()
-    """Sorted. None is a relay, and there are none without a relay."""
+    """Sorted, and disjoint from `relays`. It is empty if there are no relays."""
 
     def changed(self, relays: Iterable[str], spokes: Iterable[str], now_s: int = 0) -> Topology:
         """Returns the next version, or this one if nothing changes."""
@@ -48,7 +48,7 @@ class Topology(Struct, frozen=True, order=True):
         return *direct, *(name for name in self.relays if name not in (source, destination))
 
     def applies(self, source: str, destination: str, *, runs_consul: bool) -> bool:
-        """Returns False for a destination of Consul, unless it has a role or `source` is a spoke."""
+        """Returns False if `destination` runs Consul, unless it is a relay or either end is a spoke."""
         has_role = destination in self.relays or destination in self.spokes
         return has_role or source in self.spokes or not runs_consul
 

@@ -4,7 +4,7 @@
 reachable only through this datacenter's gateways, which need a server. Those are therefore served first.
 All other callers see a datacenter without a leader, and keep their cached data.
 
-An only server also withholds some writes after each start, since it may have been replaced (ADR 42).
+A sole server also withholds some writes after each start, since it may have been replaced (ADR 42).
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _ENROLMENT = (
 _WITHHELD = (methods.INTENTION_MATCH, methods.INTENTION_CHECK)
 """A sidecar accepts no calls without its intentions, and a mesh gateway needs none."""
 CONFIRM_S = 15.0
-"""How long an only server waits for another datacenter after its start. It must also work without any."""
+"""How long a sole server waits for another datacenter after its start. It must also work without any."""
 _UNREPEATED = frozenset(
     method.name
     for method in (
@@ -101,7 +101,7 @@ class RecoveryGate:
             )
 
     def _may_be_replaced(self) -> bool:
-        """An only server elects itself, so no quorum keeps it from competing with a successor."""
+        """A sole server elects itself, so no quorum keeps it from competing with a successor."""
         if self._exchange.exchanged_at or asyncio.get_running_loop().time() > self._confirm_until:
             return False
         record = self._context.membership.current

@@ -79,7 +79,7 @@ class GatewayLocator:
         self.configured_primary = primary
         """The datacenter for which `primary_gateways` was written. A promotion does not change it."""
         self.topology = Topology()
-        """It counts from the next `update`. The gateways of relays then stand in for the primary's."""
+        """It applies from the next `update`. The gateways of relays then stand in for the primary's."""
         self._unlinked: frozenset[Address] = frozenset()
         """Once relays were named: the gateways on no route to the primary, such as a former relay's."""
         self._rng = rng

@@ -127,7 +127,7 @@ class RouteMonitor:
                     self._retire(name)
 
     def _report(self, topology: Topology) -> None:
-        """A detour is any route but the first choice, so a spoke's first relay is none."""
+        """A detour is any route but the first choice, so a spoke's first relay does not count."""
         here, relays = self._context.datacenter, dict.fromkeys(self._detours, "")
         for (name, _), hop in self._hops.items():
             relays[name] = (

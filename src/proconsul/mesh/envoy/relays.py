@@ -38,7 +38,7 @@ UNLOGGED = frozenset({CHECKS, f"mesh_gateway.{TRANSIT}"})
 CHECK_INTERVAL_S, CHECK_TIMEOUT_S = 1.5, 2.75
 """Two checks in a row must fail, which takes at most 7.2 s. One survives a lost packet on each hop."""
 CHECKS_RESERVED = 1024
-"""So many connections of a relay's circuit breaker for a destination are only for checks."""
+"""The number of connections that a relay's circuit breaker for a destination reserves for checks."""
 POOLED_S_MAX = 40.0
 """After this time, a sidecar sends new HTTP requests on a new connection. Running ones are not cut."""
 

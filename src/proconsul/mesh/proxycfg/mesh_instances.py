@@ -25,7 +25,7 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 PAUSE_PER_SERVICE_S = 20e-6
-"""A result takes some time for every service. The pause limits its share while the catalog is busy."""
+"""Each result costs CPU time per service. The pause limits that cost while the catalog is busy."""
 SHARDS = 128
 """A change costs time for each shard, and for each service in one. That suits about 10,000 services."""
 _IN_MESH = (

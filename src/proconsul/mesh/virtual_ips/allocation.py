@@ -154,7 +154,7 @@ def _uses_transparent_mode(t: Tables, names: Collection[str]) -> bool:
 
 
 def spellings_in_mesh(store: Store, key: str) -> set[str]:
-    """Returns the spellings of a name in lower case that get an address.
+    """Given a lower-case name, returns its spellings that get an address.
 
     Entries and intentions also name services that run elsewhere.
     """

@@ -112,7 +112,7 @@ def consul_service(member: Member, server: ServerMeta) -> NodeService:
             "serf_protocol_min": str(member.protocol_min),
             "serf_protocol_max": str(member.protocol_max),
             "version": server.build,
-            # Consul's dataplanes and peers find its servers by these. Ours do not serve them.
+            # Cluster peers find Consul's servers by these tags. Ours do not set them (ADR 25).
             **{
                 key: member.tags[key]
                 for key in ("grpc_port", "grpc_tls_port")
