@@ -53,7 +53,7 @@ def relays(parsed: Parsed) -> None:
     if before.spokes and set(before.relays).isdisjoint(found.relays):
         spokes, old = printable(",".join(before.spokes)), printable(" ".join(before.relays))
         err(
-            f"==> Warning: no former relay is left, so {spokes} are cut off unless their firewalls allow the"
+            f"==> Warning: no former relay is left, which cuts {spokes} off unless the firewalls allow the"
             f" new links. To go back, run `proconsul federation relays -spoke {spokes} {old}`"
         )
     if parsed["json"]:

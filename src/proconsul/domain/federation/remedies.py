@@ -95,14 +95,14 @@ _KUBERNETES_TEXTS: dict[str, str] = {
     Action.RESTART_AGENT: "run `kubectl delete pod -n {namespace} {servers}`",
     Action.RESTART_GATEWAY: "run `kubectl rollout restart deployment -n {namespace} -l "
     "component=mesh-gateway`",
-    Action.SET_GATEWAY_FLAG: "correct `meshGateway.wanAddress` in the Helm values, and run `helm upgrade`",
-    Action.SET_GATEWAY_TOKEN: "run `helm upgrade`, which creates the gateway's role and auth method again",
+    Action.SET_GATEWAY_FLAG: "correct `meshGateway.wanAddress` with {upgrade}",
+    Action.SET_GATEWAY_TOKEN: "run {upgrade}, which creates the gateway's role and auth method again",
     Action.ADD_GATEWAY: "set `meshGateway.enabled` in the Helm values, and read `kubectl logs -n {namespace} "
     "-l component=mesh-gateway --all-containers --ignore-errors`",
     Action.SET_PRIMARY_GATEWAYS: "set `global.federation.primaryGateways` to {command} and "
-    "`primaryDatacenter` to the present primary in the Helm values, and run `helm upgrade`",
+    "`primaryDatacenter` to the present primary with {upgrade}",
     Action.ENROL: f"renew the invitation, and delete the volume and the pod of {{where}} ({_GUIDE})",
-    Action.INSTALL_CERTIFICATE: "run `helm upgrade`, which issues a new certificate, and `kubectl rollout "
+    Action.INSTALL_CERTIFICATE: "run {upgrade}, which issues a new certificate, and `kubectl rollout "
     "restart statefulset -n {namespace} -l component=server`",
     Action.SET_GOSSIP_KEY: "put that key into the Secret of `global.gossipEncryption`, delete "
     "`serf/*.keyring` in each server's volume, and delete their pods",
@@ -138,6 +138,7 @@ class Step(ReportRecord, frozen=True):
         if self.namespace and self.action in _KUBERNETES_TEXTS:
             template = "in the cluster of {datacenter}, " + _KUBERNETES_TEXTS[self.action]
         return template.format(
+            upgrade="`helm upgrade --reuse-values`",  # otherwise the servers could lose their image
             namespace=shlex.quote(self.namespace),
             servers=f"-- {shlex.join(self.nodes)}" if self.nodes else "-l component=server",
             where=" and ".join(self.nodes) or f"{self.machines} of {datacenter}",

@@ -164,7 +164,7 @@ class Planner:
         ):
             yield (
                 f"{name} runs on Kubernetes, where new gateways and injectors can log in only after a"
-                " `helm upgrade` that names the new primary (docs/how-to/kubernetes.md)",
+                " `helm upgrade` with the values from docs/how-to/kubernetes.md",
                 False,
             )
         if consul:
