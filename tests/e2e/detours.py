@@ -50,12 +50,14 @@ class Link:
 
         def check() -> None:
             for here, there in BOTH_WAYS:
-                pattern = rf"^cluster\.(server\.)?{there}\..*membership_healthy"
-                healthy = cluster_stat(self.world, self.world.gateways(here)[0], pattern)
-                if healthy != 2 * (1 + len(names)):
+                pattern = rf"^cluster\.(server\.)?{there}\..*health_check\.healthy"
+                stat = partial(cluster_stat, self.world, self.world.gateways(here)[0])
+                if (healthy := stat(pattern)) != 2 * (1 + len(names)) or stat("warming_clusters"):
                     raise Missing(f"{here} has {healthy} routes for servers and services")
 
         until(check, "the gateways follow the setting")
+        for here, there in BOTH_WAYS:
+            wait_for_route(self.world, here, there, there)
 
     @contextmanager
     def cut(self, directions: list[tuple[str, str]]) -> Iterator[None]:
