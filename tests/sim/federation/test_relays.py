@@ -100,3 +100,13 @@ def test_the_successor_of_a_removed_relay_is_no_relay(
     federation.spokes.clear()
     federation.add_datacenter("dc2", b2=BOTH)
     federation.until(lambda: _all_have(federation, "", ""), 30)
+
+
+@pytest.mark.soak
+def test_a_spoke_that_is_set_up_from_a_snapshot_asks_the_others_through_the_relay(
+    federation: Federation, hub: list[Machine]
+) -> None:
+    snapshot = federation.snapshot("dc3")
+    hub[2].lose_state()
+    assert "Did not reach" not in federation.rebuild(hub[2], snapshot)
+    federation.until(federation.is_connected, 30)

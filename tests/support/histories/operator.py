@@ -156,6 +156,7 @@ class Operator:
         gateways = [m for m in ledger.machines if m.is_gateway and m.datacenter != datacenter]
         routes = (f"-via {gateway.datacenter}={gateway.public_address}" for gateway in gateways)
         via = " ".join(routes) if self.has_moved else ""
+        self.routes.given_by_via.update((first, gateway) for gateway in gateways if via)
         try:
             if datacenter in self._to_invite:
                 others = [name for name in ledger.datacenters if name != datacenter]

@@ -42,6 +42,8 @@ class Routes:
         """The datacenters that an operator has ever named as relays."""
         self._promised = Setting()
         """It must prevail as long as one of `ledger.knows_setting` has its disk."""
+        self.given_by_via: set[tuple[Machine, Machine]] = set()
+        """Servers, and the gateways that `setup -via` has told them to dial."""
         self.lasting: set[tuple[str, str]] = set()
         """The broken links that a repair leaves alone, as long as every pair has a route."""
 
@@ -122,12 +124,14 @@ class Routes:
     def streams_keep_to_routes(self) -> None:
         """No stream, not even a check, loops or is forwarded by a third datacenter that was never named.
 
-        The exception is a former primary's gateway that a server dials itself, from its `primary_gateways`.
+        A server may itself dial a former primary by its `primary_gateways`, or the gateway of `setup -via`.
         """
         for trail in self._federation.network.trails:
             assert len({*trail.gateways}) == len(trail.gateways), f"a loop: {trail}"
             assert trail.transits <= 1, f"more than one transit: {trail}"
-            configured = {trail.gateways[0].datacenter} & self._federation.open_to_servers
+            configured = {trail.gateways[0].datacenter}
+            if (trail.origin, trail.gateways[0]) not in self.given_by_via:
+                configured &= self._federation.open_to_servers
             assert _crossed(trail) <= self._named | configured, (
                 f"a stream crosses a datacenter that is no relay: {trail}"
             )

@@ -40,7 +40,7 @@ from proconsul.gossip import keyring_file
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 from proconsul.wire.raft import RaftPeer, Suffrage
 
 
@@ -94,7 +94,7 @@ class Rebuild:
     ) -> Credentials:
         name, saved = self._plan.datacenter, self._saved
         primary = saved.primary(identity.record)
-        gateways = tuple(map(host_port, saved.gateways(identity.record, primary, wan=True)))
+        gateways = tuple(map(host_port, self._gateways_to(primary, identity.record)))
         datacenter = Datacenter(name, primary, primary_gateways=gateways, domain=self._domain)
         if enrolled:
             datacenter = replace(enrolled.datacenter, retry_join=(), bootstrap_expect=0)
@@ -156,9 +156,15 @@ class Rebuild:
         routes = {Route(plan.datacenter, address) for address in servers}
         nearby = (*saved.gateways(record, plan.datacenter, wan=False), *plan.via)
         for name in saved.datacenters(record).union(plan.via_datacenters):
-            gateways = (*nearby, *saved.gateways(record, name, wan=True))
+            gateways = (*nearby, *self._gateways_to(name, record))
             routes.update(Route(name, address) for address in gateways)
         return routes
+
+    def _gateways_to(self, datacenter: str, record: Membership) -> list[Address]:
+        """Returns its gateways and those of relays. A spoke of the snapshot's time may have links now."""
+        hops = record.roles.topology.next_hops(self._plan.datacenter, datacenter)
+        names = dict.fromkeys((datacenter, *hops))
+        return [at for name in names for at in self._saved.gateways(record, name, wan=True)]
 
     def _check(
         self, identity: ServerIdentity, survivors: Sequence[Survivor], *, is_enrolled: bool
