@@ -19,10 +19,12 @@ from proconsul.wire.hcl import HclError, HclNode, Item, Items, Literal, TokenKin
 
 _UNKNOWN_KEYS_MAX, _KEY_CHARS_MAX = 8, 64
 _LEGACY_KEYS = frozenset({"keyring", "operator", *(resource.key for resource in Resource)})
+_IGNORED_KEYS = ("id", "identity_prefix")
+"""They cause no warning. Operators cannot remove the second from the Helm chart's policy."""
 _KEYS = {
     Syntax.LEGACY: _LEGACY_KEYS,
     Syntax.CURRENT: _LEGACY_KEYS
-    | {"id", *NAMELESS, *(f"{resource.key}_prefix" for resource in Resource)},
+    | {*_IGNORED_KEYS, *NAMELESS, *(f"{resource.key}_prefix" for resource in Resource)},
 }
 
 

@@ -61,3 +61,8 @@ def test_the_syntax_decides_which_keys_are_known() -> None:
     text = '{"mesh": "read", "service_prefix": {"": {"policy": "read", "intentions": "read"}}}'
     assert not parse_rules(text).warning
     assert parse_rules(text, Syntax.LEGACY).unknown == ("mesh", "service_prefix")
+
+
+def test_the_helm_charts_rule_for_identities_is_ignored_without_a_warning() -> None:
+    rule = 'identity_prefix "" {\n policy = "write"\n intentions = "write"\n}'
+    assert parse_rules(f'mesh = "read"\n{rule}') == parse_rules('mesh = "read"')
