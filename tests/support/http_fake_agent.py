@@ -198,7 +198,15 @@ class FakeAgent:
         return NOBODY if token == "nobody" else AllowAll()
 
     async def federation_status(self, token: str) -> Any:
-        return FederationStatus("s1", "dc1", (), "dc1", leader=True, healthy=True, route="")
+        return FederationStatus(
+            node="s1",
+            datacenter="dc1",
+            datacenters=(),
+            primary_datacenter="dc1",
+            leader=True,
+            healthy=True,
+            route="",
+        )
 
 
 def web_instance(tags: list[str] | None = None, status: str = "passing") -> c.CheckServiceNode:

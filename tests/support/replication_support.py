@@ -55,6 +55,7 @@ class Datacenter(ServerInMemory):
 
     is_leader, is_leaving = True, False
     is_local_token = ServerRoutes.is_local_token
+    discovery_token = ServerRoutes.discovery_token
 
     def __init__(self, pair: Pair, name: str) -> None:
         super().__init__()

@@ -115,11 +115,11 @@ def test_nothing_but_the_agent_is_missing_to_every_example(
 def test_a_mistyped_option_shows_the_usage_in_one_line_and_the_error_last(
     name: str, capsys: Output
 ) -> None:
-    assert main([*name.split(), "-nonsense"]) != 0
+    assert main([*name.split(), "-gibberish"]) != 0
     *usage, error = capsys.readouterr().err.splitlines()
     assert usage
     assert all(line.startswith(f"Usage: proconsul {name}") for line in usage)
-    assert error == "flag provided but not defined: -nonsense"
+    assert error == "flag provided but not defined: -gibberish"
 
 
 def test_the_option_that_was_probably_meant_is_named(capsys: Output) -> None:

@@ -79,7 +79,7 @@ def test_a_setting_is_named_only_where_it_is_declared_and_used() -> None:
 def test_running_agents_have_no_copies_of_settings() -> None:
     assert set(ServerConfig.__struct_fields__) - set(AgentConfig.__struct_fields__) == {
         "identity", "default_token", "replication_token", "lan", "wan", "rpc_tls", "reconcile_s",
-        "federation_anti_entropy",
+        "federation_anti_entropy", "dns_token",
     }  # fmt: skip
 
 

@@ -195,7 +195,7 @@ async def test_beyond_a_limit_reads_are_ordinary_rpcs(client: Client) -> None:
 
 async def test_other_datacenters_get_no_local_tokens_and_consul_no_polls(client: Client) -> None:
     await client.read()
-    routes: Any = SimpleNamespace(is_local_token="local".__eq__)
+    routes: Any = SimpleNamespace(is_local_token="local".__eq__, discovery_token=lambda _: "")
     subsystem = streaming(client.server.context, client.publisher, "dc2".__eq__, routes)
     views = [subscriptions.ViewRequest(token=token) for token in ("local", "global")]
     for endpoint in subsystem.endpoints:
