@@ -1,7 +1,8 @@
 """Keeps the inputs of all proxies up to date.
 
-Proxies that fetch the same data with the same token share one query. If the servers fail, the last result
-stays in use, since proxies must survive their servers. `fetch` has the requests themselves.
+Proxies that fetch the same data with the same token share one query, and with `CommonReads` those with other
+tokens do, too. If the servers fail, the last result stays in use, since proxies must survive their servers.
+`fetch` has the requests themselves.
 """
 
 from __future__ import annotations
