@@ -20,6 +20,7 @@ from proconsul.net.stream import EndOfStream, PushStream, StreamError
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import WireError
+from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 
 FRAME_BYTES_MAX = 16 << 10
 """The payload of a frame. Every peer accepts this size, and we announce no larger one."""
@@ -189,8 +190,23 @@ class Http2Driver:
         self._ping_at = self._loop.time() + interval_s
         if self._ping_timer is None:
             self._ping_if_due(0.0)
-        with self._silence.until(self._ping_at + timeout_s):
-            return await self._stream.read_exactly(count)
+        data = bytearray()
+        try:
+            with self._silence.until(self._ping_at + timeout_s):
+                return await self._fill(data, count)
+        except TimeoutError:
+            # The data may have arrived in time, while this task waited for the scheduler.
+            if run_synchronously(self._fill(data, count)) is WOULD_WAIT:
+                raise
+            return bytes(data)
+
+    async def _fill(self, data: bytearray, count: int) -> bytes:
+        """Reads until `data` has `count` bytes. Unlike `read_exactly`, it loses none if it is cancelled."""
+        while len(data) < count:
+            if not (chunk := await self._stream.read(count - len(data))):
+                raise EndOfStream(f"peer closed after {len(data)} of {count} bytes")
+            data += chunk
+        return bytes(data)
 
     def _ping_if_due(self, now: float) -> None:
         """The timer moves only when it fires, because a new one for each frame is expensive."""
