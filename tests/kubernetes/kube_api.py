@@ -49,11 +49,14 @@ class KubeApi:
 
     def watch(self, plural: str) -> Iterator[tuple[str, Object]]:
         """Yields the event type and the object: first for all that exist, then for each change."""
-        path = f"/api/v1/{plural}?watch=1&timeoutSeconds=86400"
+        # Without a version, the server waits for progress reports, which an older etcd does not send.
+        path = f"/api/v1/{plural}?watch=1&resourceVersion=0&timeoutSeconds=86400"
         while True:
             with suppress(OSError), self._response("GET", path, None, 86400) as response:
                 for event in map(json.loads, response):
-                    if event["type"] != "ERROR":
+                    if event["type"] == "ERROR":
+                        print(f"the watch of {plural} starts again: {event}", flush=True)
+                    else:
                         yield event["type"], event["object"]
             time.sleep(1)
 
