@@ -92,7 +92,7 @@ class MeshInMemory:
         http, newest = self.http, dict[str, ResourceSet]()
         common = common_reads("dc1", cast("Any", http), http.forwarder) if shares else None
         leaves: Any = Servers()
-        balancer: Any = SimpleNamespace(serving=lambda *_: nullcontext())
+        balancer: Any = SimpleNamespace(admit=lambda _: None, serving=lambda *_: nullcontext())
         queries = ProxyQueries("dc1", http.forwarder.call, leaves, scope, common)
         source = CatalogSource(ENVIRONMENT, queries, self.store, http.tokens, balancer)
 
