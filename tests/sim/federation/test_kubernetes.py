@@ -162,7 +162,10 @@ def test_a_promotion_and_the_status_know_which_servers_are_pods(
     federation: Federation, release: Release
 ) -> None:
     s1, pod = federation["s1"], release.install()
-    assert "dc2 runs on Kubernetes" in s1.try_run("federation promote -dry-run dc2").output
+    plan = federation.until(
+        lambda: s1.run("federation promote -dry-run dc2")
+    )  # once it is verified
+    assert "dc2 runs on Kubernetes" in plan
     pod.power_off()
     output = " ".join(s1.status().output.split())
     assert "`kubectl delete pod -n mesh -- consul-server-0`" in output
