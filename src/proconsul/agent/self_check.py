@@ -63,7 +63,10 @@ class SelfChecker:
 
     async def _respond(self, query: QueryEvent) -> None:
         try:
-            self._core.lan.respond(query, msgspec.msgpack.encode(await self._shared))
+            check = await self._shared
+            # the leader asks again at once after a timeout, and needs a new attempt
+            self._shared.fresh_s = 0.0 if check.rpc_error == TOO_SLOW else PAUSE_S
+            self._core.lan.respond(query, msgspec.msgpack.encode(check))
         finally:
             self._waiting -= 1
 

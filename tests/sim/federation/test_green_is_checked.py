@@ -64,6 +64,15 @@ def test_the_faults_of_a_client_are_seen_from_another_datacenter(
         assert repr(kind) in finding(s1, "machine-token")["Reason"]
 
 
+def test_a_machine_that_misses_one_deadline_is_not_locked_out(federation: Federation) -> None:
+    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    federation.until(s1.status)
+    federation.sleep(1)
+    with mock.patch.object(s1.agent.core.pool, "probe", side_effect=[TimeoutError, None]) as probe:
+        assert s1.get("/v1/internal/federation-status")["Healthy"]
+    assert probe.call_count == 2
+
+
 def test_a_full_disk_and_the_replication_that_it_stops_are_seen_from_the_primary(
     federation: Federation, machines: list[Machine]
 ) -> None:
