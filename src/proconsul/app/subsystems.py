@@ -30,6 +30,7 @@ from proconsul.mesh.config_entries.ranking import datacenter_ranking
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
+from proconsul.peering.endpoints import peering
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
@@ -61,6 +62,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
+        peering(context),
         key_value_store(context),
         sessions(context),
         streaming(

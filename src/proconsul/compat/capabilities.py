@@ -76,6 +76,10 @@ class Capability(Flag):
     RELAYS = 1 << 23
     """Stores the relays and spokes, and gives gateways their routes (ADR 45)."""
 
+    # Consul has this one too.
+    PEERING = 1 << 24
+    """Maintains cluster peerings, and protects the chains of exported services (ADR 46)."""
+
     @property
     def names(self) -> list[str]:
         """The names of the capabilities in this set."""

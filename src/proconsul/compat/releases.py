@@ -41,14 +41,16 @@ CONSUL_1_16 = Release(
     Capability.SYSTEM_METADATA
     | Capability.INTENTION_ENTRIES
     | Capability.VIRTUAL_IPS
-    | Capability.SCHEMA_1_16,
+    | Capability.SCHEMA_1_16
+    | Capability.PEERING,
 )
 UNANNOUNCED = Release("an older proconsul", Capability(0x7FFFF))
 """The builds of proconsul from before servers announced capabilities, such as 0e5ec51f. Never change it."""
 THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
-GUARDED = ~UNANNOUNCED.capabilities
-"""The capabilities that some build of proconsul lacks. Data that need one say so (`domain.log.guard`)."""
+GUARDED = ~(UNANNOUNCED.capabilities | Capability.PEERING)
+"""The capabilities that some build of proconsul lacks. Data that need one say so (`domain.log.guard`).
+Peerings have no guard, because all builds store them, and Consul could not read a guarded entry."""
 
 
 class Support(StrEnum):

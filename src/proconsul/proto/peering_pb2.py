@@ -22,39 +22,48 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dproconsul/proto/peering.proto\x12\x11proconsul.peering\"\xc7\x03\n\x07Peering\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x17\n\ndeleted_at\x18\x04 \x01(\x0cH\x00\x88\x01\x01\x12\x0c\n\x04meta\x18\x05 \x03(\x0c\x12/\n\x05state\x18\x06 \x01(\x0e\x32 .proconsul.peering.Peering.State\x12\x0f\n\x07peer_id\x18\x07 \x01(\t\x12\r\n\x05roots\x18\x08 \x03(\t\x12\x13\n\x0bserver_name\x18\t \x01(\t\x12\x11\n\taddresses\x18\n \x03(\t\x12\x14\n\x0c\x63reate_index\x18\x0b \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0c \x01(\x04\x12\x1a\n\rstream_status\x18\r \x01(\x0cH\x01\x88\x01\x01\x12)\n\x06remote\x18\x11 \x01(\x0b\x32\x19.proconsul.peering.Remote\x12\x18\n\x10manual_addresses\x18\x12 \x03(\t\"A\n\x05State\x12\r\n\tUNDEFINED\x10\x00\x12\x0b\n\x07PENDING\x10\x01\x12\x0c\n\x08\x44\x45LETING\x10\x05\x12\x0e\n\nTERMINATED\x10\x06\x42\r\n\x0b_deleted_atB\x10\n\x0e_stream_status\"S\n\x06Remote\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x12\n\ndatacenter\x18\x02 \x01(\t\x12\x15\n\x08locality\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x42\x0b\n\t_locality\"\xa0\x01\n\x0bTrustBundle\x12\x14\n\x0ctrust_domain\x18\x01 \x01(\t\x12\x11\n\tpeer_name\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\r\n\x05roots\x18\x04 \x03(\t\x12\x1a\n\x12\x65xported_partition\x18\x05 \x01(\t\x12\x14\n\x0c\x63reate_index\x18\x06 \x01(\x04\x12\x14\n\x0cmodify_index\x18\x07 \x01(\x04\"z\n\x07Secrets\x12\x12\n\npeering_id\x18\x01 \x01(\t\x12\x30\n\restablishment\x18\x02 \x01(\x0b\x32\x19.proconsul.peering.Secret\x12)\n\x06stream\x18\x03 \x01(\x0b\x32\x19.proconsul.peering.Secret\"0\n\x06Secret\x12\x0e\n\x06secret\x18\x01 \x01(\t\x12\x16\n\x0epending_secret\x18\x02 \x01(\t\"o\n\x0cWriteRequest\x12+\n\x07peering\x18\x01 \x01(\x0b\x32\x1a.proconsul.peering.Peering\x12\x32\n\x07secrets\x18\x02 \x01(\x0b\x32!.proconsul.peering.SecretsRequest\"\xe3\x01\n\x0eSecretsRequest\x12\x12\n\npeering_id\x18\x01 \x01(\t\x12-\n\x08generate\x18\x02 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x12-\n\x08\x65xchange\x18\x03 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x12,\n\x07promote\x18\x04 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x12)\n\x04\x64ial\x18\x05 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x42\x06\n\x04step\"\x1e\n\x10TerminateRequest\x12\n\n\x02id\x18\x01 \x01(\t\"D\n\x12\x42undleWriteRequest\x12.\n\x06\x62undle\x18\x01 \x01(\x0b\x32\x1e.proconsul.peering.TrustBundle\"\x1b\n\x0bNameRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x1d\n\x0cListResponse\x12\r\n\x05index\x18\x02 \x01(\x04\"\x1f\n\x0e\x42undleResponse\x12\r\n\x05index\x18\x01 \x01(\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dproconsul/proto/peering.proto\x12\x11proconsul.peering\x1a\x1fgoogle/protobuf/timestamp.proto\"\x92\x05\n\x07Peering\x12\x0e\n\x02id\x18\x01 \x01(\tR\x02ID\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12.\n\ndeleted_at\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x04meta\x18\x05 \x03(\x0b\x32$.proconsul.peering.Peering.MetaEntry\x12/\n\x05state\x18\x06 \x01(\x0e\x32 .proconsul.peering.Peering.State\x12\x17\n\x07peer_id\x18\x07 \x01(\tR\x06PeerID\x12 \n\x0cpeer_ca_pems\x18\x08 \x03(\tR\nPeerCAPems\x12\x18\n\x10peer_server_name\x18\t \x01(\t\x12\x1d\n\x15peer_server_addresses\x18\n \x03(\t\x12\x14\n\x0c\x63reate_index\x18\x0b \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0c \x01(\x04\x12\x36\n\rstream_status\x18\r \x01(\x0b\x32\x1f.proconsul.peering.StreamStatus\x12-\n\x06remote\x18\x11 \x01(\x0b\x32\x1d.proconsul.peering.RemoteInfo\x12\x1f\n\x17manual_server_addresses\x18\x12 \x03(\t\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"l\n\x05State\x12\r\n\tUNDEFINED\x10\x00\x12\x0b\n\x07PENDING\x10\x01\x12\x10\n\x0c\x45STABLISHING\x10\x02\x12\n\n\x06\x41\x43TIVE\x10\x03\x12\x0b\n\x07\x46\x41ILING\x10\x04\x12\x0c\n\x08\x44\x45LETING\x10\x05\x12\x0e\n\nTERMINATED\x10\x06\"\x97\x01\n\nRemoteInfo\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x12\n\ndatacenter\x18\x02 \x01(\t\x12\x38\n\x08locality\x18\x03 \x01(\x0b\x32&.proconsul.peering.RemoteInfo.Locality\x1a(\n\x08Locality\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\"\xd9\x01\n\x0cStreamStatus\x12\x19\n\x11imported_services\x18\x01 \x03(\t\x12\x19\n\x11\x65xported_services\x18\x02 \x03(\t\x12\x32\n\x0elast_heartbeat\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x30\n\x0clast_receive\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12-\n\tlast_send\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xae\x01\n\x0bTrustBundle\x12\x14\n\x0ctrust_domain\x18\x01 \x01(\t\x12\x11\n\tpeer_name\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x1b\n\troot_pems\x18\x04 \x03(\tR\x08RootPEMs\x12\x1a\n\x12\x65xported_partition\x18\x05 \x01(\t\x12\x14\n\x0c\x63reate_index\x18\x06 \x01(\x04\x12\x14\n\x0cmodify_index\x18\x07 \x01(\x04\"\x85\x01\n\x07Secrets\x12\x1d\n\npeering_id\x18\x01 \x01(\tR\tPeeringID\x12\x30\n\restablishment\x18\x02 \x01(\x0b\x32\x19.proconsul.peering.Secret\x12)\n\x06stream\x18\x03 \x01(\x0b\x32\x19.proconsul.peering.Secret\"0\n\x06Secret\x12\x0e\n\x06secret\x18\x01 \x01(\t\x12\x16\n\x0epending_secret\x18\x02 \x01(\t\"v\n\x13PeeringWriteRequest\x12+\n\x07peering\x18\x01 \x01(\x0b\x32\x1a.proconsul.peering.Peering\x12\x32\n\x07secrets\x18\x02 \x01(\x0b\x32!.proconsul.peering.SecretsRequest\"\xee\x01\n\x0eSecretsRequest\x12\x1d\n\npeering_id\x18\x01 \x01(\tR\tPeeringID\x12-\n\x08generate\x18\x02 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x12-\n\x08\x65xchange\x18\x03 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x12,\n\x07promote\x18\x04 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x12)\n\x04\x64ial\x18\x05 \x01(\x0b\x32\x19.proconsul.peering.SecretH\x00\x42\x06\n\x04step\"\"\n\x10TerminateRequest\x12\x0e\n\x02id\x18\x01 \x01(\tR\x02ID\"D\n\x12\x42undleWriteRequest\x12.\n\x06\x62undle\x18\x01 \x01(\x0b\x32\x1e.proconsul.peering.TrustBundle\"\x1b\n\x0bNameRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x1d\n\x0cListResponse\x12\r\n\x05index\x18\x02 \x01(\x04\"\x1f\n\x0e\x42undleResponse\x12\r\n\x05index\x18\x01 \x01(\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proconsul.proto.peering_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PEERING']._serialized_start=53
-  _globals['_PEERING']._serialized_end=508
-  _globals['_PEERING_STATE']._serialized_start=410
-  _globals['_PEERING_STATE']._serialized_end=475
-  _globals['_REMOTE']._serialized_start=510
-  _globals['_REMOTE']._serialized_end=593
-  _globals['_TRUSTBUNDLE']._serialized_start=596
-  _globals['_TRUSTBUNDLE']._serialized_end=756
-  _globals['_SECRETS']._serialized_start=758
-  _globals['_SECRETS']._serialized_end=880
-  _globals['_SECRET']._serialized_start=882
-  _globals['_SECRET']._serialized_end=930
-  _globals['_WRITEREQUEST']._serialized_start=932
-  _globals['_WRITEREQUEST']._serialized_end=1043
-  _globals['_SECRETSREQUEST']._serialized_start=1046
-  _globals['_SECRETSREQUEST']._serialized_end=1273
-  _globals['_TERMINATEREQUEST']._serialized_start=1275
-  _globals['_TERMINATEREQUEST']._serialized_end=1305
-  _globals['_BUNDLEWRITEREQUEST']._serialized_start=1307
-  _globals['_BUNDLEWRITEREQUEST']._serialized_end=1375
-  _globals['_NAMEREQUEST']._serialized_start=1377
-  _globals['_NAMEREQUEST']._serialized_end=1404
-  _globals['_LISTRESPONSE']._serialized_start=1406
-  _globals['_LISTRESPONSE']._serialized_end=1435
-  _globals['_BUNDLERESPONSE']._serialized_start=1437
-  _globals['_BUNDLERESPONSE']._serialized_end=1468
+  _globals['_PEERING_METAENTRY']._loaded_options = None
+  _globals['_PEERING_METAENTRY']._serialized_options = b'8\001'
+  _globals['_PEERING']._serialized_start=86
+  _globals['_PEERING']._serialized_end=744
+  _globals['_PEERING_METAENTRY']._serialized_start=591
+  _globals['_PEERING_METAENTRY']._serialized_end=634
+  _globals['_PEERING_STATE']._serialized_start=636
+  _globals['_PEERING_STATE']._serialized_end=744
+  _globals['_REMOTEINFO']._serialized_start=747
+  _globals['_REMOTEINFO']._serialized_end=898
+  _globals['_REMOTEINFO_LOCALITY']._serialized_start=858
+  _globals['_REMOTEINFO_LOCALITY']._serialized_end=898
+  _globals['_STREAMSTATUS']._serialized_start=901
+  _globals['_STREAMSTATUS']._serialized_end=1118
+  _globals['_TRUSTBUNDLE']._serialized_start=1121
+  _globals['_TRUSTBUNDLE']._serialized_end=1295
+  _globals['_SECRETS']._serialized_start=1298
+  _globals['_SECRETS']._serialized_end=1431
+  _globals['_SECRET']._serialized_start=1433
+  _globals['_SECRET']._serialized_end=1481
+  _globals['_PEERINGWRITEREQUEST']._serialized_start=1483
+  _globals['_PEERINGWRITEREQUEST']._serialized_end=1601
+  _globals['_SECRETSREQUEST']._serialized_start=1604
+  _globals['_SECRETSREQUEST']._serialized_end=1842
+  _globals['_TERMINATEREQUEST']._serialized_start=1844
+  _globals['_TERMINATEREQUEST']._serialized_end=1878
+  _globals['_BUNDLEWRITEREQUEST']._serialized_start=1880
+  _globals['_BUNDLEWRITEREQUEST']._serialized_end=1948
+  _globals['_NAMEREQUEST']._serialized_start=1950
+  _globals['_NAMEREQUEST']._serialized_end=1977
+  _globals['_LISTRESPONSE']._serialized_start=1979
+  _globals['_LISTRESPONSE']._serialized_end=2008
+  _globals['_BUNDLERESPONSE']._serialized_start=2010
+  _globals['_BUNDLERESPONSE']._serialized_end=2041
 # @@protoc_insertion_point(module_scope)

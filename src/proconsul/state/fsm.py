@@ -21,7 +21,7 @@ from proconsul.domain.kv import types as kv_domain
 from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.txn import TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
-from proconsul.domain.log.commands import COMMAND_TYPES
+from proconsul.domain.log.commands import decode_command
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, explain_type
 from proconsul.domain.mesh.ca.types import CA_LEAF_INCREMENT_INDEX, CALeafRequest
@@ -97,7 +97,7 @@ class Fsm:
         try:
             # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
             body = data[1:] if number in _VERBATIM else cut_deep_values(data[1:])
-            request = decode(body, _REQUESTS[number]) if number in _REQUESTS else body
+            request = decode_command(number, body) if number in _DECODED else body
             result = self._written.write(index, lambda tx: command(tx, request))
         except StateError as error:
             return error
@@ -237,15 +237,12 @@ def _federation_state(tx: Transaction, request: FederationStateRequest) -> bool 
             raise StateError(f"invalid federation state operation type: {request.op}")
 
 
-_REQUESTS: dict[int, Any] = {
-    number: COMMAND_TYPES[number]
-    for number in (
-        MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
-        MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
-        MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
-        MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA,
-    )
-}  # fmt: skip
+_DECODED = frozenset({
+    MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
+    MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
+    MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
+    MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA, *peerings.COMMANDS,
+})  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
 get the bytes, because they keep the fields that our structs lack."""
 _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {

@@ -18,7 +18,6 @@ from proconsul.proto import parse
 from proconsul.state.errors import StateError
 from proconsul.state.tables import CONFIG_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
-from proconsul.util.gocase import go_lower
 from proconsul.wire import msgpack
 
 if TYPE_CHECKING:
@@ -32,11 +31,6 @@ def _resource_key(identity: proto.resource_pb2.ResourceId) -> Hashable:
 
 
 _KEYS: dict[MessageType, Callable[[bytes], Hashable]] = {
-    MessageType.PEERING_WRITE: lambda row: go_lower(parse(proto.peering_pb2.Peering, row).name),
-    MessageType.PEERING_TRUST_BUNDLE_WRITE: lambda row: go_lower(
-        parse(proto.peering_pb2.TrustBundle, row).peer_name
-    ),
-    MessageType.PEERING_SECRETS_WRITE: lambda row: parse(proto.peering_pb2.Secrets, row).peering_id,
     MessageType.RESOURCE_OPERATION: lambda row: _resource_key(
         parse(proto.resource_pb2.Resource, row).id
     ),

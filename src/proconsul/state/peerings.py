@@ -1,155 +1,262 @@
-"""Follows the commands for cluster peerings (`agent/consul/state/peering.go`), which we never propose.
+"""The tables of peerings, their secrets and their trust bundles (`agent/consul/state/peering.go`).
 
-A server that stopped at them could cost the quorum, and one that skipped them would lose the peering in its
-snapshots. The rows are protobuf messages in `state.kept`.
+The imported catalogs are in `Tables.imported`, and `state.exports` computes what peers may see.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
 
-from proconsul import proto
+from msgspec.structs import replace
+
+from proconsul.domain.base import GoStruct, is_nil
 from proconsul.domain.log.messages import MessageType
-from proconsul.proto import parse
-from proconsul.state import kept
+from proconsul.domain.peering import types as p
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables
+from proconsul.state.keys import require_uuid, uuid_key
+from proconsul.state.tables import PEERINGS, TRUST_BUNDLES, Tables
 from proconsul.state.transaction import Transaction
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote as quote
+from proconsul.wire import msgpack
 
-if TYPE_CHECKING:
-    from proconsul.proto.peering_pb2 import Peering, SecretsRequest
+T = TypeVar("T")
 
-_PEERINGS = MessageType.PEERING_WRITE
-_BUNDLES = MessageType.PEERING_TRUST_BUNDLE_WRITE
-_SECRETS = MessageType.PEERING_SECRETS_WRITE
+ROW_TYPES: dict[MessageType, type[p.Peering | p.TrustBundle | p.Secrets]] = {
+    MessageType.PEERING_WRITE: p.Peering,
+    MessageType.PEERING_TRUST_BUNDLE_WRITE: p.TrustBundle,
+    MessageType.PEERING_SECRETS_WRITE: p.Secrets,
+}
+"""The records of snapshots. Each is protobuf in a byte field of msgpack."""
+_DELETING = "cannot write to peering that is marked for deletion"
 
 
 def active(t: Tables) -> list[str]:
     """Returns the names of the peerings that a leader has to maintain, including pending ones."""
-    return sorted(name for name in t.kept.get(_PEERINGS, ()) if not _has_ended(_named(t, name)))
+    return sorted(name for name, row in t.peerings.items() if not row.has_ended)
 
 
 def obstacle(t: Tables) -> str:
-    """Returns the use of peering that rules out a quorum with Consul, or "".
-
-    Exports count even without a peering, because Consul then rejects changes of chains that we accept.
-    """
-    if names := active(t):
-        return f"the peering {names[0]}"
-    if ("exported-services", "default") in t.kept.get(MessageType.CONFIG_ENTRY, ()):
-        return "the config entry exported-services/default"
-    return ""
+    """Returns the use of peering that rules out a quorum with servers that lack it, or ""."""
+    return f"the peering {names[0]}" if (names := active(t)) else ""
 
 
-def _named(t: Tables, name: str) -> Peering:
-    """Returns a copy of the row. It has no ID if there is no such peering."""
-    return parse(proto.peering_pb2.Peering, kept.get(t, _PEERINGS, go_lower(name)))
+def with_id(t: Tables, peering_id: str) -> p.Peering | None:
+    """Returns the peering with this ID."""
+    key = uuid_key(peering_id)
+    return next((row for row in t.peerings.values() if uuid_key(row.id) == key), None)
 
 
-def _with_id(t: Tables, peering_id: str) -> Peering:
-    rows = (_named(t, name) for name in t.kept.get(_PEERINGS, ()))
-    return next((row for row in rows if row.id == peering_id), proto.peering_pb2.Peering())
+def _store(tx: Transaction, peering: p.Peering) -> None:
+    key = go_lower(peering.name)
+    tx.put(tx.t.peerings, key, tx.stamp(peering, tx.t.peerings.get(key)))
+    _note_change(tx, PEERINGS)
 
 
-def _has_ended(peering: Peering) -> bool:
-    return peering.state in {peering.DELETING, peering.TERMINATED}
+def _note_change(tx: Transaction, table: str) -> None:
+    tx.bump(table)
+    tx.touch(table)
 
 
-def _dials(peering: Peering) -> bool:
-    return bool(peering.addresses or peering.manual_addresses)
-
-
-def _require(condition: object) -> None:
-    if not condition:
-        raise StateError("the command does not fit the state of the peering")
-
-
-def _store(tx: Transaction, peering: Peering) -> None:
-    peering.modify_index = tx.index
-    kept.put(tx, _PEERINGS, peering)
-    tx.bump("peering")
-
-
-def _write(tx: Transaction, body: bytes) -> None:
-    request = parse(proto.peering_pb2.WriteRequest, body)
-    new, old = request.peering, _named(tx.t, request.peering.name)
-    _require(new.id and new.name and old == _with_id(tx.t, new.id))
-    _require(_dials(old) == _dials(new) if old.id else not _has_ended(new))
-    if old.state == old.DELETING or old.state == new.state == new.TERMINATED:
+def _write(tx: Transaction, request: p.PeeringWriteRequest) -> None:
+    new = replace(request.peering, stream_status=None)
+    old = tx.t.peerings.get(go_lower(new.name))
+    if not (new.id and new.name):
+        raise StateError(f"Missing Peering {'Name' if new.id else 'ID'}")
+    if (new.state == p.DELETING) == is_nil(new.raw_deleted_at):
+        raise StateError("a peering has a deletion time exactly while it is being deleted")
+    if old is None:
+        require_uuid(new.id, "peering")
+        if with_id(tx.t, new.id):
+            raise StateError(f"A peering already exists with the ID {quote(new.id)}")
+        if new.has_ended:
+            raise StateError("cannot create a new peering marked for deletion")
+        new = replace(new, state=new.state or p.PENDING)
+    elif (new := _updated(old, new)) is old:
         return
-    new.state = new.state or old.state or new.PENDING
-    new.create_index = old.create_index or tx.index
-    new.ClearField("stream_status")
-    remote = new.remote
-    if old.remote.ByteSize() and not (remote.partition or remote.datacenter or remote.locality):
-        remote.CopyFrom(old.remote)
+    if new.has_ended and new.id in tx.t.peering_secrets:
+        tx.remove(tx.t.peering_secrets, new.id)
     _store(tx, new)
-    if _has_ended(new):
-        tx.ungroup(tx.t.kept, _SECRETS, new.id)
-    _write_secrets(tx, request.secrets)
+    if request.secrets is not None:
+        _write_secrets(tx, request.secrets)
 
 
-def _write_secrets(tx: Transaction, request: SecretsRequest) -> None:
-    """A secret for establishing is exchanged for a pending one, which then becomes the active one."""
-    active_secret = request.dial.secret or request.promote.secret
-    if not (request.generate.secret or request.exchange.secret or active_secret):
+def _updated(old: p.Peering, new: p.Peering) -> p.Peering:
+    """Returns the row that replaces `old`, or `old` itself if it has ended already."""
+    if new.is_dialer != old.is_dialer:
+        modes = [str(row.is_dialer).lower() for row in (old, new)]
+        raise StateError(f"Cannot switch peering dialing mode from {modes[0]} to {modes[1]}")
+    if new.id != old.id:
+        raise StateError(
+            f"A peering already exists with the name {quote(new.name)} and a different ID {quote(old.id)}"
+        )
+    if new.has_ended and old.state in {p.DELETING, new.state}:
+        return old
+    if old.state == p.DELETING:
+        raise StateError(_DELETING)
+    keeps_remote = _is_empty(new.remote) and not _is_empty(old.remote)
+    remote = old.remote if keeps_remote else new.remote
+    return replace(new, state=new.state or old.state, remote=remote)
+
+
+def _is_empty(remote: p.RemoteInfo | None) -> bool:
+    place = remote and remote.locality and (remote.locality.region or remote.locality.zone)
+    return not (remote and (remote.partition or remote.datacenter or place))
+
+
+def _write_secrets(tx: Transaction, request: p.SecretsRequest) -> None:
+    """The token's secret is exchanged for a pending one, which then becomes the stream's."""
+    step = request.generate or request.exchange or request.promote or request.dial
+    if step is None:
         return
-    peering = _with_id(tx.t, request.peering_id)
-    _require(peering.id and _dials(peering) == bool(request.dial.secret))
-    secrets = parse(proto.peering_pb2.Secrets, kept.get(tx.t, _SECRETS, peering.id))
-    secrets.peering_id = peering.id
-    if request.generate.secret:
-        secrets.establishment.secret = request.generate.secret
-    elif request.exchange.secret:
-        _require(secrets.establishment.secret == request.exchange.secret)
-        secrets.ClearField("establishment")
-        secrets.stream.pending_secret = request.exchange.pending_secret
+    if not step.secret or (request.exchange and not step.pending_secret):
+        raise StateError("invalid secret write request: a secret is missing")
+    peering = with_id(tx.t, request.peering_id)
+    if peering is None:
+        raise StateError(f"unknown peering {quote(request.peering_id)} for secret")
+    if peering.is_dialer != (request.dial is not None):
+        raise StateError("invalid secret write request: it is meant for the other side")
+    row = tx.t.peering_secrets.get(peering.id, p.Secrets(peering.id))
+    stream = row.stream or p.Secret()
+    if request.generate:
+        _require_unused(tx.t, step.secret)
+        row = replace(row, establishment=p.Secret(step.secret))
+    elif request.exchange:
+        _require_unused(tx.t, step.pending_secret)
+        if row.establishment is None:
+            raise StateError("invalid establishment secret: peering was already established")
+        if row.establishment.secret != step.secret:
+            raise StateError("invalid establishment secret")
+        row = p.Secrets(peering.id, None, p.Secret(stream.secret, step.pending_secret))
+    elif request.promote and step.secret != stream.pending_secret:
+        raise StateError("invalid pending stream secret")
     else:
-        _require(request.dial.secret or active_secret == secrets.stream.pending_secret)
-        secrets.stream.secret, secrets.stream.pending_secret = active_secret, ""
-    kept.put(tx, _SECRETS, secrets)
+        row = replace(row, stream=p.Secret(step.secret))
+    tx.put(tx.t.peering_secrets, peering.id, row)
+    tx.touch(PEERINGS)
 
 
-def _terminate(tx: Transaction, body: bytes) -> None:
-    peering = _with_id(tx.t, parse(proto.peering_pb2.TerminateRequest, body).id)
-    if peering.id:
-        peering.state = peering.TERMINATED
-        _store(tx, peering)
+def _require_unused(t: Tables, secret: str) -> None:
+    key = require_uuid(secret, "peering secret")
+    for peering in t.peerings.values():
+        row = None if peering.is_dialer else t.peering_secrets.get(peering.id)
+        for known in filter(None, (row.establishment, row.stream) if row else ()):
+            if key in {uuid_key(known.secret), uuid_key(known.pending_secret)}:
+                raise StateError("peering secret is already in use, retry the operation")
 
 
-def _delete(tx: Transaction, body: bytes) -> None:
-    name = go_lower(parse(proto.peering_pb2.NameRequest, body).name)
-    if _has_ended(_named(tx.t, name)):
-        tx.ungroup(tx.t.kept, _PEERINGS, name)
-        tx.bump("peering")
+def _terminate(tx: Transaction, request: p.TerminateRequest) -> None:
+    if peering := with_id(tx.t, request.id):
+        _store(tx, replace(peering, state=p.TERMINATED))
 
 
-def _write_bundle(tx: Transaction, body: bytes) -> None:
-    bundle = parse(proto.peering_pb2.BundleWriteRequest, body).bundle
-    peering = _named(tx.t, name := go_lower(bundle.peer_name))
-    _require(peering.id and peering.state != peering.DELETING)
-    peering.roots[:] = [root.removesuffix("\n") + "\n" for root in bundle.roots]
-    _store(tx, peering)
-    stored = parse(proto.peering_pb2.TrustBundle, kept.get(tx.t, _BUNDLES, name))
-    bundle.create_index, bundle.modify_index = stored.create_index or tx.index, tx.index
-    kept.put(tx, _BUNDLES, bundle)
-    tx.bump("peering-trust-bundles")
+def _delete(tx: Transaction, request: p.NameRequest) -> None:
+    if peering := tx.t.peerings.get(key := go_lower(request.name)):
+        if not peering.has_ended:
+            raise StateError("cannot delete a peering without first marking for deletion")
+        tx.remove(tx.t.peerings, key)
+        _note_change(tx, PEERINGS)
 
 
-def _delete_bundle(tx: Transaction, body: bytes) -> None:
-    name = go_lower(parse(proto.peering_pb2.NameRequest, body).name)
-    if kept.get(tx.t, _BUNDLES, name):
-        tx.ungroup(tx.t.kept, _BUNDLES, name)
-        tx.bump("peering-trust-bundles")
+def _write_bundle(tx: Transaction, request: p.BundleWriteRequest) -> None:
+    bundle = request.bundle
+    peering = tx.t.peerings.get(key := go_lower(bundle.peer_name))
+    if peering is None:
+        raise StateError(
+            f"cannot write peering trust bundle for unknown peering {bundle.peer_name}"
+        )
+    if peering.state == p.DELETING:
+        raise StateError(_DELETING)
+    roots = [root and root.removesuffix("\n") + "\n" for root in bundle.root_pems or ()]
+    _store(tx, replace(peering, peer_ca_pems=roots or None))
+    tx.put(tx.t.trust_bundles, key, tx.stamp(bundle, tx.t.trust_bundles.get(key)))
+    _note_change(tx, TRUST_BUNDLES)
 
 
-COMMANDS: dict[int, Callable[[Transaction, bytes], None]] = {
-    _PEERINGS: _write,
+def _delete_bundle(tx: Transaction, request: p.NameRequest) -> None:
+    if (key := go_lower(request.name)) in tx.t.trust_bundles:
+        tx.remove(tx.t.trust_bundles, key)
+        _note_change(tx, TRUST_BUNDLES)
+
+
+COMMANDS: dict[int, Callable[[Transaction, Any], None]] = {
+    MessageType.PEERING_WRITE: _write,
     MessageType.PEERING_DELETE: _delete,
     MessageType.PEERING_TERMINATE: _terminate,
-    _BUNDLES: _write_bundle,
+    MessageType.PEERING_TRUST_BUNDLE_WRITE: _write_bundle,
     MessageType.PEERING_TRUST_BUNDLE_DELETE: _delete_bundle,
-    _SECRETS: lambda tx, body: _write_secrets(tx, parse(proto.peering_pb2.SecretsRequest, body)),
+    MessageType.PEERING_SECRETS_WRITE: _write_secrets,
 }
+
+
+def restore(tx: Transaction, type_: MessageType, body: memoryview) -> None:
+    """Inserts the row of a snapshot's record. Raises `WireError`."""
+    from proconsul.domain.peering.protobuf import decode_stored
+
+    row = decode_stored(msgpack.as_bytes(msgpack.unpack(body)), ROW_TYPES[type_])
+    match row:
+        case p.Peering():
+            tx.put(tx.t.peerings, go_lower(row.name), row)
+        case p.TrustBundle():
+            tx.put(tx.t.trust_bundles, go_lower(row.peer_name), row)
+        case p.Secrets():
+            tx.put(tx.t.peering_secrets, row.peering_id, row)
+
+
+def dump(t: Tables) -> Iterator[tuple[MessageType, bytes]]:
+    """Returns the records of all three tables as they are now."""
+    tables: list[dict[str, Any]] = [t.peerings, t.trust_bundles, t.peering_secrets]
+    rows = [
+        (type_, table[key])
+        for type_, table in zip(ROW_TYPES, tables, strict=True)
+        for key in sorted(table)
+    ]
+    return ((type_, _record(row)) for type_, row in rows)
+
+
+def _record(row: GoStruct) -> bytes:
+    from proconsul.domain.peering.protobuf import encode_stored
+
+    return msgpack.pack(encode_stored(row))
+
+
+class PeeringQueries:
+    """Reads of peerings and trust bundles. There are few, so all reads share one index and one watch."""
+
+    __slots__ = ("_tables", "_watches")
+
+    def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
+        self._tables, self._watches = tables, watches
+
+    def all(self) -> QueryResult[list[p.Peering]]:
+        """Returns all peerings by name, including those that have ended."""
+        rows = self._tables().peerings
+        return self._result([rows[key] for key in sorted(rows)])
+
+    def get(self, name: str) -> QueryResult[p.Peering | None]:
+        """Returns one peering. The name is case-insensitive."""
+        return self._result(self._tables().peerings.get(go_lower(name)))
+
+    def with_id(self, peering_id: str) -> QueryResult[p.Peering | None]:
+        return self._result(with_id(self._tables(), peering_id))
+
+    def secrets(self, peering_id: str) -> p.Secrets:
+        """Returns the secrets of a peering, which may be none. A change fires the watch of peerings."""
+        return self._tables().peering_secrets.get(peering_id, p.Secrets(peering_id))
+
+    def bundles(self) -> QueryResult[list[p.TrustBundle]]:
+        """Returns the trust bundles of the peerings that have not ended, by name."""
+        t = self._tables()
+        return self._result([t.trust_bundles[key] for key in active(t) if key in t.trust_bundles])
+
+    def bundle(self, name: str) -> QueryResult[p.TrustBundle | None]:
+        """Returns the trust bundle of a peering, unless that has ended."""
+        t, key = self._tables(), go_lower(name)
+        is_active = key in t.peerings and not t.peerings[key].has_ended
+        return self._result(t.trust_bundles.get(key) if is_active else None)
+
+    def _result(self, value: T) -> QueryResult[T]:
+        index = max(self._tables().max_index(PEERINGS, TRUST_BUNDLES), 1)
+        return QueryResult(index, value, Watch(self._watches, (PEERINGS, TRUST_BUNDLES)))

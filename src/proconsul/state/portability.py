@@ -198,7 +198,7 @@ def unshareable(t: Tables, release: Release) -> Steps[str]:
 
 def _unshareable_table(t: Tables, release: Release) -> str:
     is_opaque = release.has(Capability.OPAQUE_ENTRIES)
-    if not is_opaque and (found := peerings.obstacle(t)):
+    if not release.has(Capability.PEERING) and (found := peerings.obstacle(t)):
         return found
     for kind, name in chain(t.config_entries, t.kept.get(MessageType.CONFIG_ENTRY, ())):
         if not release.has(ENTRY_TYPES.get(kind, OpaqueEntry(kind)).NEEDS):

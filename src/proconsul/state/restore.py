@@ -33,6 +33,7 @@ from proconsul.state import (
     federation,
     kept,
     kv,
+    peerings,
     sessions,
     virtual_ips,
 )
@@ -189,6 +190,8 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
         chunker.load(body)
     elif type_ is MessageType.GUARD:
         tx.t.needed = decode_large(body, Guard).check()
+    elif type_ in peerings.ROW_TYPES:
+        peerings.restore(tx, type_, body)
     elif type_ in kept.TYPES:
         kept.restore(tx, type_, body)
     else:

@@ -24,7 +24,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.requirements import guarded_needs, guarded_requirements, may_be_guarded
-from proconsul.state import config_entries, kept, records, table
+from proconsul.state import config_entries, kept, peerings, records, table
 from proconsul.state.catalog.indexes import for_snapshot
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.intention_migration import adapt_records, hide_from_consul, hide_own_kind
@@ -134,6 +134,7 @@ def _records(
         map(hide_own_kind, config_entries.dump(t, guard.note)),
         table.dump(t, guard.note),
         guard.encode(MessageType.FEDERATION_STATE, states),
+        peerings.dump(t),
         kept.dump(t),
         guard.encode(MessageType.INDEX, index),
         iter([(MessageType.CHUNKING_STATE, chunks)]),

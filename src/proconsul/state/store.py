@@ -18,10 +18,12 @@ from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.connect import ConnectQueries
 from proconsul.state.coordinates import CoordinateQueries
+from proconsul.state.exports import ExportQueries
 from proconsul.state.federation import FederationQueries
 from proconsul.state.gateway_queries import GatewayQueries
 from proconsul.state.intentions import IntentionQueries
 from proconsul.state.kv import KvQueries
+from proconsul.state.peerings import PeeringQueries
 from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
 from proconsul.state.system_metadata import MetadataQueries
@@ -59,6 +61,8 @@ class Store:
         self.acl = AclQueries(tables, watches)
         self.queries = PreparedQueries(tables, watches)
         self.metadata = MetadataQueries(tables, watches)
+        self.peerings = PeeringQueries(tables, watches)
+        self.exports = ExportQueries(tables, watches, self.config_entries, self.peerings)
 
     def _current(self) -> Tables:
         return self._tables

@@ -24,6 +24,7 @@ from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY, Intention, Ranked
 from proconsul.domain.mesh.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
 from proconsul.domain.operator.types import AutopilotConfig
+from proconsul.domain.peering.types import Peering, Secrets, TrustBundle
 from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.sorted_rows import SortedRows
@@ -49,6 +50,7 @@ INTENTIONS_TO, INTENTIONS_FROM = "intentions-to", "intentions-from"
 """With a name in lower case, these are keys of watches. The second reports only what a source may call."""
 GATEWAY_SERVICES = "gateway-services"
 VIRTUAL_IPS = "service-virtual-ips"
+PEERINGS, TRUST_BUNDLES = "peering", "peering-trust-bundles"
 GUARDED_COMMANDS = "guarded-commands"
 """The index of the last log entry that had a guard."""
 EXTINCTION = "service_last_extinction"
@@ -159,8 +161,12 @@ class Tables:
         """By type and key: fields of rows that our structs lack (`domain.codec.unknown_fields`)."""
         self.kept: dict[int, dict[Any, bytes]] = {}
         """By type and key: the snapshot records of features that we lack (`state.kept`)."""
+        self.peerings: dict[str, Peering] = {}
+        self.trust_bundles: dict[str, TrustBundle] = {}
         self.imported: dict[str, Tables] = {}
-        """By peer: the catalog that Consul imported from it. Only snapshots read it."""
+        """The catalog of each peer. These three tables are keyed by the peer's name in lower case."""
+        self.peering_secrets: dict[str, Secrets] = {}
+        """By the peering's ID."""
         self.needed = Capability.NONE
         """The guards of the restored snapshot and of all later entries. Servers restore at different
         times, so no command may depend on this."""

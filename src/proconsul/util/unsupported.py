@@ -44,7 +44,6 @@ KINDS = {
     "tcp-route": API_GATEWAY,
     "inline-certificate": API_GATEWAY,
     "file-system-certificate": API_GATEWAY,
-    "exported-services": PEERING,
     "sameness-group": SAMENESS_GROUPS,
     "control-plane-request-limit": enterprise("Request limits by IP address"),
 }
@@ -61,7 +60,6 @@ _TENANCY = {
 }
 _FIELDS = {
     **_TENANCY,
-    **dict.fromkeys(("peer", "peername", "sourcepeer", "destinationpeer", "peering"), PEERING),
     "samenessgroup": SAMENESS_GROUPS,
     "sourcesamenessgroup": SAMENESS_GROUPS,
     "namespacerules": NAMESPACES,

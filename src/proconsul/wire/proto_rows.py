@@ -1,4 +1,4 @@
-"""Copies rows from their form in msgpack into protobuf messages. Importing this loads protobuf.
+"""Copies rows between their form in msgpack and protobuf messages. Importing this loads protobuf.
 
 A field takes the key that equals its JSON name with a capital first letter. An enum takes its names in lower
 case, a `Duration` nanoseconds, and a `Timestamp` Go's binary form or RFC 3339.
@@ -11,12 +11,13 @@ from functools import cache
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 from google.protobuf.struct_pb2 import NULL_VALUE, Struct, Value
 
 from proconsul.proto import valid_utf8
 from proconsul.util.errors import WireError
-from proconsul.wire.gotime import decode_time, is_time, parse_time
+from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time, is_time, parse_time
 
 EMBEDDED = frozenset({"Indexes", "QueryMeta"})
 """Go embeds these structs, so msgpack has their fields in the enclosing row."""
@@ -25,7 +26,11 @@ EMBEDDED = frozenset({"Indexes", "QueryMeta"})
 @cache
 def fields_by_key(type_: Descriptor) -> dict[str, FieldDescriptor]:
     """Returns the fields of a message type by their keys in a row."""
-    return {field.json_name[0].upper() + field.json_name[1:]: field for field in type_.fields}
+    return {_key(field): field for field in type_.fields}
+
+
+def _key(field: FieldDescriptor) -> str:
+    return field.json_name[0].upper() + field.json_name[1:]
 
 
 def fill(message: Message, row: Mapping[str, Any]) -> None:
@@ -41,6 +46,50 @@ def fill(message: Message, row: Mapping[str, Any]) -> None:
             _set_message(getattr(message, field.name), value)
         else:
             setattr(message, field.name, _scalar(field, value))
+
+
+def row_of(message: Message) -> dict[str, Any]:
+    """Returns the row from which `fill` would make the message. It lacks the fields that are not set.
+
+    Raises `WireError` for an unknown enum value, or for a time or a number that the row cannot have.
+    """
+    row: dict[str, Any] = {}
+    for field, value in message.ListFields():
+        key = _key(field)
+        if field.message_type and field.message_type.GetOptions().map_entry:
+            inner = field.message_type.fields_by_name["value"]
+            row[key] = {name: _value_of(inner, value[name]) for name in sorted(value)}
+        elif field.is_repeated:
+            row[key] = [_value_of(field, item) for item in value]
+        elif key in EMBEDDED:
+            row |= row_of(value)
+        else:
+            row[key] = _value_of(field, value)
+    return row
+
+
+def _value_of(field: FieldDescriptor, value: Any) -> Any:
+    if enum := field.enum_type:
+        if value not in enum.values_by_number:
+            raise WireError(f"{value} is not a valid {enum.name}")
+        return enum.values_by_number[value].name.lower()
+    try:
+        match field.message_type and field.message_type.name:
+            case None:
+                return value
+            case "Duration":
+                return value.ToNanoseconds()
+            case "Timestamp":
+                unix_ns = value.ToNanoseconds()
+                return None if unix_ns == ZERO_TIME_NS else encode_time(unix_ns)
+            case "Struct":
+                return MessageToDict(value)
+            case "Strings":
+                return list(value.values)
+            case _:
+                return row_of(value)
+    except ValueError as error:
+        raise WireError(f"protobuf field {field.name} is out of range") from error
 
 
 def covers(descriptor: Any, row: Mapping[str, Any]) -> bool:

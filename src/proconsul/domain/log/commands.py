@@ -26,7 +26,7 @@ from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
 from proconsul.domain.log.loose_fields import check_loose_fields
-from proconsul.domain.log.messages import MessageType
+from proconsul.domain.log.messages import PEERING_COMMANDS, MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.config_entries.kinds import (
     DELETE,
@@ -43,6 +43,7 @@ from proconsul.domain.mesh.config_entries.upstream_config import PassiveHealthCh
 from proconsul.domain.mesh.intentions.types import IntentionMutation, IntentionRequest
 from proconsul.domain.mesh.virtual_ips import ServiceVirtualIP
 from proconsul.domain.operator.types import AutopilotSetConfigRequest
+from proconsul.domain.peering import types as peering
 from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
 from proconsul.util.errors import WireError
@@ -78,6 +79,12 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.ACL_AUTH_METHOD_DELETE: acl.ACLAuthMethodBatchDeleteRequest,
     MessageType.FEDERATION_STATE: FederationStateRequest,
     MessageType.SYSTEM_METADATA: SystemMetadataRequest,
+    MessageType.PEERING_WRITE: peering.PeeringWriteRequest,
+    MessageType.PEERING_DELETE: peering.NameRequest,
+    MessageType.PEERING_TERMINATE: peering.TerminateRequest,
+    MessageType.PEERING_TRUST_BUNDLE_WRITE: peering.BundleWriteRequest,
+    MessageType.PEERING_TRUST_BUNDLE_DELETE: peering.NameRequest,
+    MessageType.PEERING_SECRETS_WRITE: peering.SecretsRequest,
     MessageType.UPDATE_VIRTUAL_IP: ServiceVirtualIP,
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
     MessageType.RECORD: SystemMetadataEntry,
@@ -85,8 +92,18 @@ COMMAND_TYPES: dict[int, Any] = {
 COMMAND_NEEDS: dict[int, Requirement] = {
     MessageType.SYSTEM_METADATA: Requirement("system metadata", Capability.SYSTEM_METADATA),
     MessageType.UPDATE_VIRTUAL_IP: Requirement("manual virtual IPs", Capability.VIRTUAL_IPS),
+    **dict.fromkeys(PEERING_COMMANDS, Requirement("peerings", Capability.PEERING)),
 }
 """The commands that a leader proposes only if all servers have a capability."""
+
+
+def decode_command(type_: int, body: bytes) -> Any:
+    """Returns the request of a command, without the fields that we lack. Raises `WireError`."""
+    if type_ in PEERING_COMMANDS:
+        from proconsul.domain.peering.protobuf import decode_stored
+
+        return decode_stored(body, COMMAND_TYPES[type_])
+    return decode(body, COMMAND_TYPES[type_])
 
 
 def check_command(type_: MessageType, body: bytes) -> None:
@@ -100,7 +117,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
             if request.kind != kind:
                 raise WireError(f"Kind must be {kind}")
     else:
-        request = decode(body, request_type)
+        request = decode_command(type_, body)
     if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
         return  # Most writes end here, since the value is their only untyped field.
     for struct in request if isinstance(request, list) else (request,):

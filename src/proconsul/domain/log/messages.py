@@ -70,8 +70,16 @@ class MessageType(IntEnum):
     """A compare-and-set of `SYSTEM_METADATA`, which only older logs contain."""
 
 
+PEERING_COMMANDS = range(MessageType.PEERING_WRITE, MessageType.PEERING_SECRETS_WRITE + 1)
+"""The requests of these commands are protobuf."""
+
+
 def encode_command(type_: MessageType, request: Any) -> bytes:
     """Returns a Raft log entry: the type's byte and the request."""
+    if type_ in PEERING_COMMANDS:
+        from proconsul.domain.peering.protobuf import encode_stored
+
+        return bytes((type_,)) + encode_stored(request)
     return bytes((type_,)) + encode(request)
 
 

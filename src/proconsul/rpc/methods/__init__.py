@@ -11,6 +11,7 @@ from proconsul.rpc.methods.federation import *
 from proconsul.rpc.methods.kv import *
 from proconsul.rpc.methods.mesh import *
 from proconsul.rpc.methods.operator import *
+from proconsul.rpc.methods.peering import *
 from proconsul.rpc.table import Empty, Method, Owner, write
 
 METHODS: dict[str, Method] = {

@@ -32,9 +32,6 @@ INTERNAL_INTENTION_DESTINATIONS = Method("Internal.IntentionUpstreamsDestination
     o.ServiceSpecificRequest, c.IndexedServiceList)
 INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
     o.ServiceSpecificRequest, c.IndexedCheckServiceNodes)
-# The lists in these two responses are always empty, since there are no cluster peers.
-INTERNAL_PEERED_UPSTREAMS = Method("Internal.PeeredUpstreams", o.DCSpecificRequest, o.QueryMeta)
-INTERNAL_EXPORTED_SERVICES = Method("Internal.ExportedPeeredServices", o.DCSpecificRequest, o.QueryMeta)
 INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
 
 CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots)

@@ -12,7 +12,6 @@ from proconsul.domain.catalog.types import (
     CheckServiceNode,
     IndexedCheckServiceNodes,
 )
-from proconsul.domain.mesh.config_entries.kinds import MESH
 from proconsul.domain.mesh.gateways import (
     GatewayService,
     IndexedGatewayServices,
@@ -23,7 +22,7 @@ from proconsul.domain.mesh.rules import is_terminating
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Scanner, read
+from proconsul.server.reads import RequestError, Scanner
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -99,19 +98,12 @@ class Gateways:
 
         return await self._scanner.scan("ServiceGateways", request, call, query)
 
-    async def of_peers(self, request: o.DCSpecificRequest, _call: Call) -> o.QueryMeta:
-        """Returns no services. Consul's mesh gateways and transparent proxies wait for this response."""
-        query = partial(self._context.store.config_entries.get, MESH, MESH)
-        return await read(self._context, request, query, lambda _: o.QueryMeta())
-
     def endpoints(self) -> list[Endpoint]:
         """The methods of `Catalog` and `Internal` about gateways."""
         return [
             Endpoint(methods.CATALOG_GATEWAY_SERVICES, Cost.ROWS, self.services),
             Endpoint(methods.INTERNAL_GATEWAY_SERVICE_DUMP, Cost.ROWS, self.dump),
             Endpoint(methods.INTERNAL_SERVICE_GATEWAYS, Cost.ROWS, self.of_service),
-            Endpoint(methods.INTERNAL_PEERED_UPSTREAMS, Cost.POINT, self.of_peers),
-            Endpoint(methods.INTERNAL_EXPORTED_SERVICES, Cost.POINT, self.of_peers),
         ]
 
 

@@ -15,6 +15,10 @@ from proconsul.domain.mesh.config_entries.entry import (
     AnyConfigEntry,
     ConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.exported_services import (
+    EXPORTED_SERVICES,
+    ExportedServicesConfigEntry,
+)
 from proconsul.domain.mesh.config_entries.ingress_gateway import (
     INGRESS_GATEWAY,
     IngressGatewayConfigEntry,
@@ -74,6 +78,7 @@ __all__ = [
     "DELETE",
     "DELETE_CAS",
     "ENTRY_TYPES",
+    "EXPORTED_SERVICES",
     "INGRESS_GATEWAY",
     "JWT_PROVIDER",
     "LATER_KINDS",
@@ -92,6 +97,7 @@ __all__ = [
     "WILDCARD",
     "AnyConfigEntry",
     "ConfigEntry",
+    "ExportedServicesConfigEntry",
     "IngressGatewayConfigEntry",
     "IngressListener",
     "IngressService",
@@ -133,6 +139,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         JWTProviderConfigEntry,
         ServiceIntentionsConfigEntry,
         ServiceFailoverConfigEntry,
+        ExportedServicesConfigEntry,
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""

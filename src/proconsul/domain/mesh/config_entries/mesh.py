@@ -71,6 +71,10 @@ class MeshHttpConfig(GoStruct, frozen=True, gc=False):
         return (self.incoming or IncomingHttp()).request_normalization or RequestNormalization()
 
 
+class PeeringMeshConfig(GoStruct, frozen=True, gc=False):
+    peer_through_mesh_gateways: Annotated[bool, Tag.OMIT_EMPTY] = False
+
+
 class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`mesh`. There is only one, with the name `mesh`."""
 
@@ -85,6 +89,12 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     validate_clusters: Annotated[bool, Capability.SCHEMA_1_22] = False
     tls: MeshTlsConfig | None = None
     http: MeshHttpConfig | None = None
+    peering: PeeringMeshConfig | None = None
+
+    @property
+    def peers_through_gateways(self) -> bool:
+        """True if the streams between our leader and those of peers pass through mesh gateways."""
+        return self.peering is not None and self.peering.peer_through_mesh_gateways
 
     @override
     def normalize(self) -> Self:

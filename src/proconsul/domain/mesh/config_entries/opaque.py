@@ -22,8 +22,8 @@ OPAQUE_KINDS = (
     "api-gateway", "bound-api-gateway", "file-system-certificate", "http-route", "inline-certificate",
     "sameness-group", "tcp-route",
 )  # fmt: skip
-"""The kinds that Consul replicates and we only store. `exported-services` stay in the primary."""
-_KINDS_OF_1_16 = {*OPAQUE_KINDS, "exported-services"} - {"file-system-certificate"}
+"""The kinds that Consul replicates and we only store."""
+_KINDS_OF_1_16 = set(OPAQUE_KINDS) - {"file-system-certificate"}
 """Any other of the kinds that we lack stops its state machine."""
 _DERIVED = {"Hash", "Protocol"}
 """Consul computes these from the other fields."""

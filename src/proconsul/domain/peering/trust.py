@@ -1,0 +1,51 @@
+"""Decides which trust bundles identify their peer (ADR 46).
+
+A proxy verifies a certificate with the roots of the trust domain that the certificate names, and intentions
+then match that name. So a peer that could add a root to another cluster's domain could pose as that cluster.
+The importer refuses such a bundle. Proxies check again, because a leader of Consul stores any bundle.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+from proconsul.domain.peering.types import TrustBundle
+
+_TRUST_DOMAIN = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63}){0,7}")
+
+
+def bundle_problem(
+    bundle: TrustBundle, own_domains: Collection[str], earlier: Iterable[TrustBundle]
+) -> str:
+    """Returns why a bundle cannot be trusted beside the `earlier` ones of other peers, or "".
+
+    The datacenters of a federation share a domain, and each can be our peer. The first bundle decides the
+    domain's roots. A later one is trusted only if it has all of these roots too.
+    """
+    domain = bundle.trust_domain
+    if not _TRUST_DOMAIN.fullmatch(domain):
+        return "its trust domain is not a valid name"
+    if domain in own_domains:
+        return f"it claims our own trust domain {domain}"
+    if not bundle.root_pems:
+        return "it has no root certificate"
+    owner = next((other for other in earlier if other.trust_domain == domain), None)
+    if owner is not None and not _roots(owner) <= _roots(bundle):
+        return f"it claims the trust domain of the peer {owner.peer_name}, with other roots"
+    return ""
+
+
+def trusted_bundles(
+    bundles: Iterable[TrustBundle], own_domains: Collection[str]
+) -> list[TrustBundle]:
+    """Returns the bundles without a problem, oldest first. Use only the roots of each domain's first."""
+    trusted: list[TrustBundle] = []
+    for bundle in sorted(bundles, key=lambda row: (row.create_index, row.peer_name)):
+        if not bundle_problem(bundle, own_domains, trusted):
+            trusted.append(bundle)
+    return trusted
+
+
+def _roots(bundle: TrustBundle) -> set[str]:
+    return {root.strip() for root in bundle.root_pems or ()}

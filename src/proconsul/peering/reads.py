@@ -1,0 +1,107 @@
+"""The reads with which proxies learn about peers (`agent/rpc/peering/service.go`, `internal_endpoint.go`)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from proconsul.acl.filtering import AclFilter
+from proconsul.domain.catalog.types import MESH_GATEWAY, IndexedServiceList, ServiceName
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.mesh.requests import PeeredServiceName
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.domain.peering import requests as pr
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import Scanner, read, refuse
+from proconsul.state.watch import QueryResult
+from proconsul.util.steps import Steps
+
+
+class ProxyReads:
+    """Trust bundles, and the lists of exported and imported services."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context, self._store, self._scanner = context, context.store, Scanner(context)
+
+    async def bundle(self, request: pr.PeeringQuery, call: Call) -> pr.IndexedTrustBundle:
+        """Returns the trust bundle of one peer. It needs `service:write` for any service."""
+        if not call.authorizer.service_write_any():
+            raise PermissionDeniedError
+        query = partial(self._store.peerings.bundle, request.name)
+        return await read(
+            self._context, request, query, lambda row: pr.IndexedTrustBundle(bundle=row)
+        )
+
+    async def bundles(self, request: pr.ServiceBundlesQuery, call: Call) -> pr.IndexedTrustBundles:
+        """Returns the trust bundles of the peers that may call a service. It needs `service:write`."""
+        refuse(None if request.service_name else "missing service name")
+        call.authorizer.require("service:write", request.service_name)
+        of_service = partial(
+            self._store.exports.bundles_for, request.service_name, self._context.datacenter
+        )
+        return await read(
+            self._context,
+            request,
+            self._store.peerings.bundles if request.kind == MESH_GATEWAY else of_service,
+            lambda rows: pr.IndexedTrustBundles(bundles=rows),
+            until_changed=True,
+        )
+
+    async def imported(self, request: DCSpecificRequest, call: Call) -> pr.IndexedPeeredServices:
+        """Returns the imported services with a virtual IP. It needs `service:write` for any service."""
+        if not call.authorizer.service_write_any():
+            raise PermissionDeniedError
+
+        def build(_: None) -> pr.IndexedPeeredServices:
+            rows = sorted(item for item in self._store.tables.virtual_ips.items() if item[0][0])
+            owners = (row.service for _, row in rows)
+            names = [PeeredServiceName(owner.service_name, owner.peer) for owner in owners]
+            return pr.IndexedPeeredServices(services=names)
+
+        query = self._store.virtual_ips_version
+        return await read(self._context, request, query, build, until_changed=True)
+
+    async def exported(self, request: DCSpecificRequest, call: Call) -> pr.IndexedExportedServices:
+        """Returns the exported services that the token can read, by peer."""
+
+        def query(acl: AclFilter) -> Steps[QueryResult[pr.IndexedExportedServices]]:
+            index, peerings, watch = self._store.peerings.all()
+            services = {}
+            for peering in peerings:
+                found = yield from self._store.exports.to_peer(
+                    peering.name, self._context.datacenter
+                )
+                index, watch = max(index, found.index), watch.merged(found.watch)
+                if names := (yield from acl.rows(found.value.names, call.authorizer.service_read)):
+                    services[peering.name] = list(map(ServiceName, names))
+            return acl.result(index, pr.IndexedExportedServices(services=services), watch)
+
+        return await self._scanner.scan("Exported", request, call, query, until_changed=True)
+
+    async def exported_to(self, request: ServiceDumpRequest, call: Call) -> IndexedServiceList:
+        """Returns the services that are exported to one peer. With `mesh:write`, none is hidden."""
+        peer, authorizer = request.peer_name or "", call.authorizer
+        refuse(None if peer else "must provide PeerName")
+
+        def query(acl: AclFilter) -> Steps[QueryResult[IndexedServiceList]]:
+            index, exports, watch = yield from self._store.exports.to_peer(
+                peer, self._context.datacenter
+            )
+            names = yield from acl.rows(
+                exports.services,
+                lambda name: authorizer.mesh_write() or authorizer.service_read(name),
+            )
+            response = IndexedServiceList(services=list(map(ServiceName, names)))
+            return acl.result(index, response, watch)
+
+        return await self._scanner.scan("ExportedToPeer", request, call, query, until_changed=True)
+
+    def endpoints(self) -> list[Endpoint]:
+        return [
+            Endpoint(methods.PEERING_TRUST_BUNDLE, Cost.POINT, self.bundle),
+            Endpoint(methods.PEERING_TRUST_BUNDLES, Cost.POINT, self.bundles),
+            Endpoint(methods.INTERNAL_PEERED_UPSTREAMS, Cost.ROWS, self.imported),
+            Endpoint(methods.INTERNAL_EXPORTED_SERVICES, Cost.ROWS, self.exported),
+            Endpoint(methods.INTERNAL_EXPORTED_TO_PEER, Cost.ROWS, self.exported_to),
+        ]

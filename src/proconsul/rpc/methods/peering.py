@@ -1,0 +1,28 @@
+"""The RPCs for cluster peering. Consul serves the methods of `Peering` by gRPC only."""
+
+from __future__ import annotations
+
+from proconsul.domain import options as o
+from proconsul.domain.catalog.types import IndexedServiceList
+from proconsul.domain.peering import requests as pr
+from proconsul.rpc.table import Method, Owner, write
+
+# fmt: off
+PEERING_GENERATE_TOKEN = write("Peering.GenerateToken", pr.GenerateTokenRequest, pr.GenerateTokenResponse,
+    owner=Owner.DATACENTER, timer="consul.peering.generate_token")
+PEERING_ESTABLISH = write("Peering.Establish", pr.EstablishRequest, None,
+    owner=Owner.DATACENTER, timer="consul.peering.establish")
+PEERING_DELETE = write("Peering.Delete", pr.DeleteRequest, None,
+    owner=Owner.DATACENTER, timer="consul.peering.delete")
+PEERING_READ = Method("Peering.Read", pr.PeeringQuery, pr.IndexedPeering, timer="consul.peering.read")
+PEERING_LIST = Method("Peering.List", pr.PeeringQuery, pr.IndexedPeerings, timer="consul.peering.list")
+PEERING_TRUST_BUNDLE = Method("Peering.TrustBundleRead", pr.PeeringQuery, pr.IndexedTrustBundle,
+    timer="consul.peering.trust_bundle_read")
+PEERING_TRUST_BUNDLES = Method("Peering.TrustBundleListByService",
+    pr.ServiceBundlesQuery, pr.IndexedTrustBundles, timer="consul.peering.trust_bundle_list_by_service")
+
+INTERNAL_PEERED_UPSTREAMS = Method("Internal.PeeredUpstreams", o.DCSpecificRequest, pr.IndexedPeeredServices)
+INTERNAL_EXPORTED_SERVICES = Method("Internal.ExportedPeeredServices",
+    o.DCSpecificRequest, pr.IndexedExportedServices)
+INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",
+    o.ServiceDumpRequest, IndexedServiceList)

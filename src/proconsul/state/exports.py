@@ -1,0 +1,133 @@
+"""Computes what the entry `exported-services` shows to each peer (`agent/consul/state/peering.go`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from proconsul.domain.catalog.types import CONSUL_SERVICE, TYPICAL
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.exported_services import (
+    EXPORTS_NAME,
+    ExportedServicesConfigEntry,
+)
+from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.peering.types import TrustBundle
+from proconsul.state.config_entries import ConfigEntryQueries
+from proconsul.state.gateways import effective_links
+from proconsul.state.peerings import PeeringQueries
+from proconsul.state.tables import CONFIG_ENTRIES, GATEWAY_SERVICES, SERVICES, Tables
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps
+
+_CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+
+
+class ExportedChain(NamedTuple):
+    """How a peer's proxies call an exported service."""
+
+    protocol: str
+    targets: tuple[tuple[str, str], ...]
+    """(service, datacenter) of the instances that may answer, sorted."""
+
+
+class Exports(NamedTuple):
+    """What one peer may see."""
+
+    services: list[str]
+    """The sorted names whose instances the peer can discover."""
+    chains: dict[str, ExportedChain]
+    """The services that the peer can call through the mesh gateways."""
+
+    @property
+    def names(self) -> list[str]:
+        """The sorted names of both kinds."""
+        return sorted({*self.services, *self.chains})
+
+
+class ExportQueries:
+    """Reads of what is exported. A peering that has ended, or does not exist, has no exports."""
+
+    __slots__ = ("_entries", "_peerings", "_tables", "_watches")
+
+    def __init__(
+        self,
+        tables: Callable[[], Tables],
+        watches: WatchRegistry,
+        entries: ConfigEntryQueries,
+        peerings: PeeringQueries,
+    ) -> None:
+        self._tables, self._watches = tables, watches
+        self._entries, self._peerings = entries, peerings
+
+    def to_peer(self, peer: str, datacenter: str) -> Steps[QueryResult[Exports]]:
+        """Returns the exports to a peer. `datacenter` is our own."""
+        index, peering, watch = self._peerings.get(peer)
+        entries_index, entry, entries_watch = self._entry()
+        index, watch = max(index, entries_index), watch.merged(entries_watch)
+        is_active = peering is not None and not peering.has_ended
+        names = entry.names_for(peering.name) if entry and peering and is_active else set()
+        if not names:
+            return QueryResult(index, Exports([], {}), watch)
+        t, keys = self._tables(), (SERVICES, GATEWAY_SERVICES)
+        index = max(index, t.max_index(*keys), self._watches.local_index(*keys))
+        watch = watch.merged(Watch(self._watches, keys))
+        services = names - {c.WILDCARD}
+        routed = {row.name for key, row in t.config_entries.items() if key[0] in _CHAIN_KINDS}
+        if c.WILDCARD in names:
+            services |= set(_typical_services(t)) - {CONSUL_SERVICE}
+        chains = {}
+        for name in sorted(services | routed if c.WILDCARD in names else services):
+            is_callable = name in routed or _is_in_mesh(t, name)
+            if is_callable and (chain := self._chain(name, datacenter)):
+                chains[name] = chain
+            yield
+        return QueryResult(index, Exports(sorted(services), chains), watch)
+
+    def bundles_for(self, service: str, datacenter: str) -> QueryResult[list[TrustBundle]]:
+        """Returns the trust bundles of the peers that have an exported chain which leads to a service."""
+        index, bundles, watch = self._peerings.bundles()
+        entries_index, entry, entries_watch = self._entry()
+        sources = set[str]()
+        for name in self._entries.leading_to(service) if entry and bundles else ():
+            chain = self._chain(service if name == go_lower(service) else name, datacenter)
+            if chain and (service, datacenter) in chain.targets:
+                sources |= {name, c.WILDCARD}
+        allowed = [
+            bundle
+            for bundle in bundles
+            if entry and not sources.isdisjoint(map(go_lower, entry.names_for(bundle.peer_name)))
+        ]
+        return QueryResult(max(index, entries_index), allowed, watch.merged(entries_watch))
+
+    def _entry(self) -> QueryResult[ExportedServicesConfigEntry | None]:
+        """Its watch is that of all config entries, so it covers the chains too."""
+        index, entry, watch = self._entries.of_type(ExportedServicesConfigEntry, EXPORTS_NAME)
+        return QueryResult(max(index, self._tables().max_index(CONFIG_ENTRIES)), entry, watch)
+
+    def _chain(self, service: str, datacenter: str) -> ExportedChain | None:
+        """Returns None for a chain that cannot be compiled, or that leads to the servers."""
+        graph = Graph(service, datacenter, ChainEntries.of(self._entries.find))
+        try:
+            graph.assemble()
+        except ChainError:
+            return None
+        targets = {(to.service, to.datacenter) for to in graph.targets.values() if not to.peer}
+        if any(go_lower(name) == CONSUL_SERVICE for name, _ in targets):
+            return None
+        return ExportedChain(graph.protocol, tuple(sorted(targets)))
+
+
+def _typical_services(t: Tables) -> Iterator[str]:
+    for instances in t.service_names.values():
+        rows = (t.services[node][key] for node, key in instances)
+        if name := next((row.service for row in rows if row.kind == TYPICAL), ""):
+            yield name
+
+
+def _is_in_mesh(t: Tables, service: str) -> bool:
+    key = go_lower(service)
+    links = effective_links(t, t.gateway_names.get(key, ()))
+    return key in t.connect_names or any(row.gateway_kind == c.TERMINATING_GATEWAY for row in links)
