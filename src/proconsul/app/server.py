@@ -32,6 +32,7 @@ from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
 from proconsul.net.tls_config import TlsContexts
+from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
 from proconsul.raft.store import LmdbStore, MemoryStore
@@ -179,6 +180,7 @@ class Server:
         )
         self.gateway_publisher = FederationStateAntiEntropy(self.context)
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
+        self.peer_streams = StreamTracker()
         self.role_exchange = RoleExchange(self.context, network, self.routes)
         self.membership_exchange = MembershipExchange(
             self.context,
