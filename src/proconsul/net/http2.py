@@ -1,4 +1,4 @@
-"""Runs the server's side of an HTTP/2 connection (RFC 9113) on a stream, for HTTPS and for gRPC.
+"""Runs one side of an HTTP/2 connection (RFC 9113) on a stream, for HTTPS and for gRPC.
 
 `h2` implements the protocol. This module adds the I/O, backpressure, and limits for hostile peers.
 """
@@ -35,6 +35,7 @@ WRITE_BYTES_MAX = 128 << 10
 """A large body is written in batches of frames, which saves system calls."""
 FRAMES_AHEAD_MAX = 32
 """Reading yields after this many frames, so that new requests start and count against their limits."""
+CONNECTION_WINDOW_BYTES = 1 << 20
 FRAME_HEADER_BYTES = 9
 _PREFACE_BYTES = 24
 _CONTINUATION = 9
@@ -65,6 +66,7 @@ class Http2Driver:
         stall_s: float,
         keepalive_s: tuple[float, float] | None = None,
         validates_headers: bool = True,
+        is_client: bool = False,
     ) -> None:
         """`settings` must limit the size of headers. A peer may leave data unread for `stall_s`.
 
@@ -73,13 +75,13 @@ class Http2Driver:
         self._stream, self._stall_s, self._keepalive_s = stream, stall_s, keepalive_s
         self.http2 = _Http2(
             H2Configuration(
-                client_side=False,
+                client_side=is_client,
                 validate_inbound_headers=validates_headers,
                 validate_outbound_headers=False,
                 normalize_outbound_headers=False,
             )
         )
-        self.http2.local_settings = Settings(client=False, initial_values=settings)
+        self.http2.local_settings = Settings(client=is_client, initial_values=settings)
         self.http2.decoder.max_header_list_size = settings[SettingCodes.MAX_HEADER_LIST_SIZE]
         self.http2.initiate_connection()
         self._senders = asyncio.Lock()
@@ -97,7 +99,8 @@ class Http2Driver:
         """
         self.flush()
         try:
-            self.http2.receive_data(await self._read(_PREFACE_BYTES))
+            if not self.http2.config.client_side:
+                self.http2.receive_data(await self._read(_PREFACE_BYTES))
             for frames in itertools.count(1):
                 for event in self.http2.receive_data(await self._read_frame()):
                     if isinstance(event, events.ConnectionTerminated):
@@ -136,6 +139,11 @@ class Http2Driver:
             self.flush()
             if (at := end) < len(data):
                 await checkpoint()
+
+    def reopen_window(self) -> None:
+        """Keeps the connection's window open, for users that limit each stream by its own window."""
+        if self.http2.inbound_flow_control_window < CONNECTION_WINDOW_BYTES:
+            self.http2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
 
     def flush(self) -> None:
         """Writes the pending frames. `receive` notices if the connection has failed."""

@@ -8,15 +8,12 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from msgspec import Struct
 
 from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.net.stream import Stream
 
 
 class Purpose(Enum):
@@ -77,7 +74,7 @@ class Destination(Struct, frozen=True):
 class Dialer(Protocol):
     """Opens streams to servers' RPC ports."""
 
-    async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> Stream:
+    async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         """Returns a stream that is ready for application bytes.
 
         The TLS handshake is done, and the type byte is sent or ALPN is agreed. `deadline` is a time on

@@ -31,7 +31,7 @@ _UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 
 class Status(IntEnum):
-    """The status codes of gRPC that we send."""
+    """The status codes of gRPC that we send or tell apart."""
 
     OK = 0
     UNKNOWN = 2
@@ -56,10 +56,73 @@ class GrpcError(ProconsulError):
         self.status = status
 
 
+class Inbox:
+    """The messages that arrive in one call, on either side."""
+
+    def __init__(
+        self,
+        driver: Http2Driver,
+        stream_id: int,
+        on_buffered: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """`on_buffered` gets each change in the size of `unread`."""
+        self._driver, self._id, self._on_buffered = driver, stream_id, on_buffered
+        self.unread = bytearray()
+        self._window = WINDOW_BYTES
+        self._arrived = asyncio.Event()
+        self._has_ended = False
+
+    async def next_size(self) -> int | None:
+        """Waits for the next message to begin, and returns its size in bytes, or None after the last."""
+        if not await self.buffer(1):
+            return None
+        await self.buffer(PREFIX_BYTES)
+        return int.from_bytes(self.unread[1:PREFIX_BYTES])
+
+    async def receive(
+        self, bytes_max: int, too_large: Status = Status.RESOURCE_EXHAUSTED
+    ) -> bytes | None:
+        """Returns the next message, or None after the last. It has no deadline. Raises `GrpcError`."""
+        if (size := await self.next_size()) is None:
+            return None
+        if (end := PREFIX_BYTES + size) > bytes_max:
+            raise GrpcError(too_large, f"request exceeds {bytes_max} bytes")
+        if self.unread[0] or not await self.buffer(end):
+            raise GrpcError(Status.INVALID_ARGUMENT, "send whole, uncompressed messages")
+        message = bytes(self.unread[PREFIX_BYTES:end])
+        del self.unread[:end]
+        self._on_buffered(-end)
+        return message
+
+    def feed(self, data: bytes, window_bytes: int, *, is_last: bool = False) -> None:
+        """Adds received bytes, which have used `window_bytes` of the stream's window."""
+        self.unread += data
+        self._window -= window_bytes
+        self._has_ended |= is_last
+        self._arrived.set()
+        self._on_buffered(len(data))
+
+    async def buffer(self, size: int) -> bool:
+        """Waits for `size` unread bytes, or returns False if the messages end first.
+
+        The window opens only here, so a handler that does not read slows down only its own stream.
+        """
+        while (missing := size - len(self.unread)) > 0 and not self._has_ended:
+            if self._window < max(missing, WINDOW_BYTES // 2):
+                increment = max(missing, WINDOW_BYTES) - self._window
+                self._window += increment
+                with suppress(H2Error, KeyError):  # the peer has reset the stream
+                    self._driver.http2.increment_flow_control_window(increment, self._id)
+                self._driver.flush()
+            self._arrived.clear()
+            await self._arrived.wait()
+        return missing <= 0
+
+
 class GrpcCall:
     """The requests and responses of one call.
 
-    One task may receive while another sends. Handlers must not call `feed`, `finish` or `abort`.
+    One task may receive while another sends. Handlers must not call `finish` or `abort`.
     """
 
     def __init__(
@@ -71,9 +134,9 @@ class GrpcCall:
         limits: SharedLimits,
         on_buffered: Callable[[int], None],
     ) -> None:
-        """`metadata` has the request's headers. `on_buffered` gets each change in the size of `unread`."""
+        """`metadata` has the request's headers. `on_buffered` gets each change in the unread bytes."""
         self._driver, self._id = driver, stream_id
-        self._limits, self._on_buffered = limits, on_buffered
+        self._limits = limits
         self.peer, self.metadata, self.path = peer, metadata, metadata.get(":path", "")
         self.token = metadata.get(TOKEN_KEY, "")
         """A handler replaces it if the request has the token."""
@@ -84,41 +147,28 @@ class GrpcCall:
         self.client = client.get()
         """The client that the handler has identified. Its share of time is used to read the requests."""
         self.task: asyncio.Task[None] | None = None
-        self.unread = bytearray()
-        self._window = WINDOW_BYTES
-        self._arrived = asyncio.Event()
-        self._has_headers = self._has_ended = False
+        self.inbox = Inbox(driver, stream_id, on_buffered)
+        self._has_headers = False
 
     async def next_size(self) -> int | None:
         """Waits for the next request to begin, and returns its size in bytes, or None after the last."""
         self.client = client.get()
-        if not await self._buffer(1):
-            return None
-        await self._buffer(PREFIX_BYTES)
-        return int.from_bytes(self.unread[1:PREFIX_BYTES])
+        return await self.inbox.next_size()
 
     async def receive(
         self, bytes_max: int, too_large: Status = Status.RESOURCE_EXHAUSTED
     ) -> bytes | None:
         """Returns the next request, or None after the last. It has no deadline. Raises `GrpcError`."""
-        if (size := await self.next_size()) is None:
-            return None
-        if (end := PREFIX_BYTES + size) > bytes_max:
-            raise GrpcError(too_large, f"request exceeds {bytes_max} bytes")
-        if self.unread[0] or not await self._buffer(end):
-            raise GrpcError(Status.INVALID_ARGUMENT, "send whole, uncompressed messages")
-        message = bytes(self.unread[PREFIX_BYTES:end])
-        del self.unread[:end]
-        self._on_buffered(-end)
-        return message
+        self.client = client.get()
+        return await self.inbox.receive(bytes_max, too_large)
 
     async def request(self) -> bytes:
         """Returns the only request. Raises `GrpcError`, `TimeoutError`."""
         async with asyncio.timeout(STALL_S):
             message = await self.receive(REQUEST_BYTES_MAX, Status.INVALID_ARGUMENT)
-            if message is None or await self._buffer(1):
+            if message is None or await self.inbox.buffer(1):
                 raise GrpcError(Status.INVALID_ARGUMENT, "send exactly one message")
-        self.feed(message, 0)  # the handler keeps it, so it still counts against the budget
+        self.inbox.feed(message, 0)  # the handler keeps it, so it still counts against the budget
         return message
 
     async def send(self, *messages: bytes) -> None:
@@ -131,14 +181,6 @@ class GrpcCall:
             await self._driver.send_data(self._id, data)
         finally:
             self._limits.unsent.release(self)
-
-    def feed(self, data: bytes, window_bytes: int, *, is_last: bool = False) -> None:
-        """Adds received bytes, which have used `window_bytes` of the stream's window."""
-        self.unread += data
-        self._window -= window_bytes
-        self._has_ended |= is_last
-        self._arrived.set()
-        self._on_buffered(len(data))
 
     def finish(self, status: Status, message: str = "") -> None:
         """Sends the trailers."""
@@ -174,22 +216,6 @@ class GrpcCall:
             self._has_headers = True
             self._driver.http2.send_headers(self._id, self._headers())
             self._driver.flush()
-
-    async def _buffer(self, size: int) -> bool:
-        """Waits for `size` unread bytes, or returns False if the requests end first.
-
-        The window opens only here, so a handler that does not read slows down only its own stream.
-        """
-        while (missing := size - len(self.unread)) > 0 and not self._has_ended:
-            if self._window < max(missing, WINDOW_BYTES // 2):
-                increment = max(missing, WINDOW_BYTES) - self._window
-                self._window += increment
-                with suppress(H2Error, KeyError):  # the peer has reset the stream
-                    self._driver.http2.increment_flow_control_window(increment, self._id)
-                self._driver.flush()
-            self._arrived.clear()
-            await self._arrived.wait()
-        return missing <= 0
 
 
 def frame(message: bytes) -> bytes:

@@ -29,8 +29,6 @@ log = logging.getLogger("proconsul.rpc")
 
 KEEPALIVE_S = 45.0
 """By default, a peer gets a ping after this much silence, and is disconnected after twice as much."""
-CONNECTION_WINDOW_BYTES = 1 << 20
-"""It is always reopened, because each call has its own window, and all count against a budget."""
 
 
 class GrpcSession:
@@ -76,14 +74,13 @@ class GrpcSession:
             case events.RequestReceived():
                 self._begin(event)
             case events.DataReceived():
-                if self._driver.http2.inbound_flow_control_window < CONNECTION_WINDOW_BYTES:
-                    self._driver.http2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
+                self._driver.reopen_window()  # all calls count against a budget
                 if call:
                     # Otherwise a flood on anonymous connections would starve this one.
                     set_if_changed(client, call.client)
-                    call.feed(event.data, event.flow_controlled_length)
+                    call.inbox.feed(event.data, event.flow_controlled_length)
             case events.StreamEnded() if call:
-                call.feed(b"", 0, is_last=True)
+                call.inbox.feed(b"", 0, is_last=True)
             case events.StreamReset() if call:
                 call.abort()
             case _:
@@ -104,7 +101,7 @@ class GrpcSession:
     def _end(self, stream_id: int, header_bytes: int, _task: object) -> None:
         call = self._calls.pop(stream_id)
         call.task = None  # a cancelled task refers to the call, which would form a cycle
-        self._hold(-header_bytes - len(call.unread))
+        self._hold(-header_bytes - len(call.inbox.unread))
         if self._idle_s is not None and not self._calls:
             self._close_at(asyncio.get_running_loop().time() + self._idle_s)
 

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
-from urllib.parse import unquote
-
-from h2 import events
-from h2.connection import H2Connection
-from h2.exceptions import H2Error
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.operator.types import TransferLeaderRequest, TransferLeaderResponse
-from proconsul.net.stream import Stream, StreamError
+from proconsul.net.stream import StreamError
 from proconsul.proto import raft_pb2, valid_utf8
 from proconsul.rpc.dialer import Destination, Dialer, HopError, Purpose
-from proconsul.rpc.grpc.call import TOKEN_KEY, frame
+from proconsul.rpc.grpc.call import REQUEST_BYTES_MAX, TOKEN_KEY, GrpcError
+from proconsul.rpc.grpc.client import GrpcClient
 
 TRANSFER_LEADER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
 
@@ -29,41 +24,20 @@ async def transfer_leader(
 
     Raises `RemoteError` and `OutcomeUnknownError`.
     """
-    request, http2, is_sent = decode(body, TransferLeaderRequest), H2Connection(), False
+    request, is_sent = decode(body, TransferLeaderRequest), False
     if request.datacenter not in {"", to.datacenter}:  # the message has no field for it
         return None
-    headers = {
-        ":method": "POST",
-        ":scheme": "http",
-        ":authority": "consul",
-        ":path": TRANSFER_LEADER,
-    }
-    headers |= {"content-type": "application/grpc", "te": "trailers", TOKEN_KEY: request.token}
+    message = raft_pb2.TransferLeaderRequest(id=valid_utf8(request.id))
     try:
         stream = await dialer.dial(to, Purpose.RPC_GRPC, deadline)
-        async with aclosing(stream), asyncio.timeout_at(deadline):
-            http2.initiate_connection()
-            while not await _exchange(http2, stream):  # Consul 1.8 closes the connection here
-                pass
-            http2.send_headers(1, list(headers.items()))
-            message = raft_pb2.TransferLeaderRequest(id=valid_utf8(request.id))
-            http2.send_data(1, frame(message.SerializeToString()), end_stream=True)
-            is_sent, trailers = True, dict[bytes, bytes]()
-            while b"grpc-status" not in trailers:
-                for event in await _exchange(http2, stream):
-                    if isinstance(event, events.ResponseReceived | events.TrailersReceived):
-                        trailers = dict(event.headers)
-    except (HopError, StreamError, H2Error, TimeoutError, UnicodeError) as error:
+        async with asyncio.timeout_at(deadline), GrpcClient(stream, "consul") as client:
+            with client.call(TRANSFER_LEADER, {TOKEN_KEY: request.token}) as call:
+                is_sent = True
+                await call.unary(message.SerializeToString(), REQUEST_BYTES_MAX)
+    except GrpcError as error:
+        raise remote_error(str(error) or "the transfer failed") from error
+    except (HopError, StreamError, TimeoutError) as error:
         if is_sent:
             raise OutcomeUnknownError(f"server {to.node} did not respond") from error
         return None
-    if trailers[b"grpc-status"] != b"0":
-        raise remote_error(unquote(trailers.get(b"grpc-message", b"the transfer failed")))
     return encode(TransferLeaderResponse(success=True))
-
-
-async def _exchange(http2: H2Connection, stream: Stream) -> list[events.Event]:
-    await stream.write(http2.data_to_send())
-    if not (data := await stream.read()):
-        raise StreamError("EOF")
-    return http2.receive_data(data)
