@@ -51,7 +51,6 @@ from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.settings.limits import BlockingLimits, Limits, Performance
 from proconsul.util.errors import ProconsulError
 from proconsul.util.synchronous import WOULD_WAIT, WouldWait, run_synchronously
-from proconsul.util.unsupported import PEERING
 
 if TYPE_CHECKING:
     from proconsul.net.stream import PeerInfo
@@ -425,9 +424,10 @@ class Forwarder:
             return
 
     async def _handle(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
-        if endpoint.method.is_read and getattr(request, "peer_name", None):
-            raise errors.DomainError(PEERING)  # local rows must not pass for those of a peer
-        timer = endpoint.method.timer
+        method = endpoint.method
+        if method.is_read and not method.accepts_peer and getattr(request, "peer_name", None):
+            raise errors.DomainError(f"{method.name} does not support specifying a peer")
+        timer = method.timer
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
         limit_s = endpoint.cost.computing_s
         before = None if budget_s.get() == limit_s else budget_s.set(limit_s)

@@ -113,6 +113,8 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """True if the response depends only on the state, the request and the permissions."""
     is_discovery: bool = False
     """True if it reads only instances and their nodes. `acl.enable_remote_discovery` applies to it."""
+    accepts_peer: bool = False
+    """True if the handler obeys the request's `peer_name`. Other reads refuse a request that has one."""
     is_synchronous: bool = True
     """True if the handler may be tried without a task. It is abandoned at its first wait, and run again."""
     is_rate_limited: bool = True

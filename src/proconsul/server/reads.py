@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import EVERYTHING, Filter
-from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.domain.options import QueryMeta, QueryOptions, ServiceSpecificRequest
 from proconsul.reads.query_cache import QueryCache, Scan
 from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
@@ -42,13 +42,13 @@ def with_meta(context: ServerContext, response: M, index: int = 0) -> M:
     )
 
 
-def count_query(context: ServerContext, metric: str, service: str) -> None:
-    """Counts a query for a service, under its name if there is such a service.
+def count_query(context: ServerContext, metric: str, request: ServiceSpecificRequest) -> None:
+    """Counts a query for a service, under its name if we have such a service.
 
     Other names are not counted by themselves: callers could fill the memory with names that they invent.
     """
-    catalog = context.store.catalog
-    known = catalog.has_service(service)
+    catalog, service = context.store.catalog, request.service_name
+    known = not request.peer_name and catalog.has_service(service)
     context.metrics.incr(metric, 1, (("service", catalog.spelled(service)),) if known else ())
 
 

@@ -15,6 +15,7 @@ from proconsul.domain.operator.types import AutopilotConfig, AutopilotSetConfigR
 from proconsul.state import txn
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.catalog.queries import CatalogQueries
+from proconsul.state.catalog.watches import CatalogWatches
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.connect import ConnectQueries
 from proconsul.state.coordinates import CoordinateQueries
@@ -44,12 +45,13 @@ class Store:
     def __init__(self) -> None:
         self._tables = Tables()
         self._watches = WatchRegistry()
+        self._no_imports = Tables(is_imported=True)
         self.on_lock_delay: Callable[[Collection[str], int], None] | None = None
         """Called with keys that lost their lock with a session, and for how many ns to wait."""
         self.restored_index = 0
         """The highest index of the last snapshot that was loaded."""
         tables, watches = self._current, self._watches
-        self.catalog = CatalogQueries(tables, watches)
+        self.catalog = CatalogQueries(tables, CatalogWatches(watches))
         self.kv = KvQueries(tables, watches)
         self.federation = FederationQueries(tables, watches)
         self.connect = ConnectQueries(tables, watches)
@@ -71,6 +73,15 @@ class Store:
     def tables(self) -> Tables:
         """The rows themselves, for snapshots. Never to be written."""
         return self._tables
+
+    def catalog_of(self, peer: str) -> CatalogQueries:
+        """Returns the reads of a peer's catalog, which is empty until its first import. "" is our own."""
+        if not (key := go_lower(peer)):
+            return self.catalog
+        return CatalogQueries(
+            lambda: self._tables.imported.get(key, self._no_imports),
+            CatalogWatches(self._watches, key),
+        )
 
     def index_rows(self) -> dict[str, int]:
         """Returns a copy of the index table with the local indexes, as `replace_all` expects it."""

@@ -12,6 +12,7 @@ from msgspec import UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import HealthCheck
+from proconsul.state.catalog.watches import key_in, local_index_key
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower
@@ -30,6 +31,7 @@ class Transaction:
         "lock_delays",
         "misspelled",
         "parent",
+        "peer",
         "preserve",
         "queries_by_session",
         "raised_locally",
@@ -46,6 +48,8 @@ class Transaction:
         """True if rows keep the indexes that they bring along, as in a restore."""
         self.parent: Transaction | None = None
         """In the result of `for_peer`, the transaction of the local tables."""
+        self.peer = ""
+        """In the result of `for_peer`, the peer's name in lower case."""
         self.touched: set[Hashable] = set()
         self.lock_delays: list[tuple[Collection[str], int]] = []
         """Keys that lost their locks with a session, and for how many ns nobody may lock them."""
@@ -68,7 +72,7 @@ class Transaction:
         if (key := go_lower(peer)) not in self.t.imported:
             self.put(self.t.imported, key, Tables(is_imported=True))
         part = Transaction(self.t.imported[key], self.index, preserve=self.preserve)
-        part.parent, part._undo = self, self._undo
+        part.parent, part.peer, part._undo = self, key, self._undo
         return part
 
     # -- tables that are dicts
@@ -138,14 +142,19 @@ class Transaction:
     def touch(self, *keys: Hashable) -> None:
         """Names the keys of the watches that this command fires."""
         self.touched.update(keys)
+        if self.parent is not None:
+            self.parent.touched.update(key_in(self.peer, key) for key in keys)
 
     def raise_local(self, *keys: Hashable) -> None:
         """Wakes the queries of `keys` and raises their index, without changing the replicated state.
 
         This is for changes of a result that Consul's indexes miss.
         """
-        self.touched.update(keys)
-        self.raised_locally += keys
+        self.touch(*keys)
+        if self.parent is None:
+            self.raised_locally += keys
+        else:
+            self.parent.raised_locally.append(local_index_key(self.peer))
 
     def rollback(self) -> None:
         """Undoes all changes, the newest first."""

@@ -24,9 +24,9 @@ _KINDS = (
 """A service with such an entry has an address, even without instances."""
 
 
-def find(t: Tables, service: str) -> v.ServiceVirtualIP | None:
-    """Returns the addresses of a local service. The case of letters does not matter."""
-    return t.virtual_ips.get(("", go_lower(service)))
+def find(t: Tables, service: str, peer: str = "") -> v.ServiceVirtualIP | None:
+    """Returns the addresses of our service, or of a peer's. The case of letters does not matter."""
+    return t.virtual_ips.get((go_lower(peer), go_lower(service)))
 
 
 def allocate(tx: Transaction, service: str, peer: str = "") -> str:

@@ -10,6 +10,7 @@ prefix.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cache
 from typing import Literal, TypeAlias
 
 from typing_extensions import override
@@ -92,6 +93,19 @@ class Authorizer:
     def for_certificates(self) -> Authorizer:
         """Returns the permissions that decide which services' certificates this datacenter signs."""
         return self
+
+    def for_imported(self) -> Authorizer:
+        """Returns the permissions for the nodes and services that are imported from peers.
+
+        A rule for a name is about our own rows. A token reads all imported rows of a kind if it is that of a
+        service, or if it may read all our own.
+        """
+        is_service = self._services.any_allow(MAY_WRITE) == MAY_WRITE
+        return _catalog_reader(
+            DownPolicy if isinstance(self, DownPolicy) else Authorizer,
+            nodes=is_service or self.reads_all("node"),
+            services=is_service or self.reads_all("service"),
+        )
 
     def reports_filtering(self, token: str) -> bool:
         """Returns True if the sender of `token` may learn that rows were hidden. Anonymous ones may not."""
@@ -264,6 +278,10 @@ class AllowAll(Authorizer):
         return True
 
     @override
+    def for_imported(self) -> Authorizer:
+        return self
+
+    @override
     def node_read(self, node: str) -> bool:
         return True
 
@@ -278,6 +296,16 @@ class DownPolicy(Authorizer):
     @override
     def reports_filtering(self, token: str) -> bool:
         return False
+
+
+@cache
+def _catalog_reader(kind: type[Authorizer], *, nodes: bool, services: bool) -> Authorizer:
+    """Tokens with equal permissions get the same object, so that they share cached results."""
+    prefix: Rules = {
+        Resource.NODE: (Rule("", READ if nodes else DENY),),
+        Resource.SERVICE: (Rule("", READ if services else DENY),),
+    }
+    return kind(PolicyRules(prefix=prefix), default_allow=False)
 
 
 def require_for_large_request(permissions: Authorizer) -> None:

@@ -355,6 +355,7 @@ class ServiceNode(GoStruct, frozen=True, gc=False):
     service_tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
     service_weights: Weights = Weights()
     service_meta: Annotated[dict[str, str] | None, Tag.NEVER_NULL] = None
+    peer_name: Later[str] = UNSET
 
 
 def service_node(node: Node, service: NodeService) -> ServiceNode:
@@ -374,6 +375,7 @@ def service_node(node: Node, service: NodeService) -> ServiceNode:
         service.tagged_addresses or None,
         service.weights or Weights(),
         service.meta or {},
+        node.peer_name,
         *_copied_values(service),
     )
 
@@ -486,6 +488,7 @@ class NodeInfo(GoStruct, frozen=True, gc=False):
     meta: dict[str, str] | None = None
     services: list[NodeService] | None = None
     checks: list[HealthCheck] | None = None
+    peer_name: Later[str] = UNSET
 
 
 class NodeServices(GoStruct, frozen=True, gc=False):
@@ -559,6 +562,8 @@ class IndexedNodes(QueryMeta, frozen=True, gc=False):
 
 class IndexedServices(QueryMeta, frozen=True, gc=False):
     services: dict[str, list[str]] | None = None
+    peer_name: str | UnsetType = UNSET
+    """Confirms that these are a peer's services. Consul 1.8 would ignore the request's peer."""
 
 
 class IndexedServiceList(QueryMeta, frozen=True, gc=False):
@@ -598,6 +603,8 @@ class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
     """If set, `nodes` has only the services with these names in lower case. All others are unchanged."""
     gateways: list[Any] | UnsetType | None = UNSET
     """The `GatewayService` rows, for the user interface of today's Consul."""
+    imported_nodes: list[CheckServiceNode] | UnsetType | None = UNSET
+    """The instances of the request's peer, or those of all peers if its `peer_name` is empty."""
 
 
 class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
@@ -609,6 +616,8 @@ class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
 
 class IndexedNodeDump(QueryMeta, frozen=True, gc=False):
     dump: list[NodeInfo] | None = None
+    imported_dump: list[NodeInfo] | UnsetType | None = UNSET
+    """The nodes of all peers, if the request has an empty `peer_name`."""
 
 
 def is_large_row(row: object) -> bool:

@@ -48,6 +48,9 @@ class VirtualIPs:
     async def lookup(self, request: ServiceSpecificRequest, call: Call) -> str:
         """Returns the virtual IP of a service, or "" if it has none or is hidden from the token."""
         name, t = request.service_name, self._store.tables
+        if request.peer_name:
+            row = addresses_of(t, name, request.peer_name)
+            return row.address if row and call.authorizer.for_imported().service_read(name) else ""
         if row := addresses_of(t, name):
             return row.address if call.authorizer.service_read(_spelling(t, row)) else ""
         # Until allocation is on, no proxy routes by these addresses, so one serves for all.

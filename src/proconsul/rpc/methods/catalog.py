@@ -19,37 +19,41 @@ CATALOG_DEREGISTER = write("Catalog.Deregister", c.DeregisterRequest, Empty,
     owner=Owner.DATACENTER, timer="consul.catalog.deregister")
 CATALOG_LIST_DATACENTERS = Method("Catalog.ListDatacenters",
     o.DatacentersRequest, list[str] | None, Routing.HERE, is_cacheable=True)
-CATALOG_LIST_NODES = Method("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes, is_cacheable=True)
+CATALOG_LIST_NODES = Method("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes, is_cacheable=True,
+    accepts_peer=True)
 CATALOG_LIST_SERVICES = Method("Catalog.ListServices", o.DCSpecificRequest, c.IndexedServices,
-    is_cacheable=True)
+    is_cacheable=True, accepts_peer=True)
 CATALOG_SERVICE_LIST = Method("Catalog.ServiceList", o.DCSpecificRequest, c.IndexedServiceList,
     is_cacheable=True)
 CATALOG_SERVICE_NODES = Method("Catalog.ServiceNodes", o.ServiceSpecificRequest, c.IndexedServiceNodes,
-    is_cacheable=True, is_discovery=True)
+    is_cacheable=True, is_discovery=True, accepts_peer=True)
 CATALOG_NODE_SERVICES = Method("Catalog.NodeServices", o.NodeSpecificRequest, c.IndexedNodeServices,
-    is_cacheable=True, is_discovery=True)
+    is_cacheable=True, is_discovery=True, accepts_peer=True)
 CATALOG_NODE_SERVICE_LIST = Method("Catalog.NodeServiceList", o.NodeSpecificRequest, c.IndexedNodeServiceList,
-    is_cacheable=True)
+    is_cacheable=True, accepts_peer=True)
 CATALOG_GATEWAY_SERVICES = Method("Catalog.GatewayServices",
     o.ServiceSpecificRequest, gw.IndexedGatewayServices, is_cacheable=True)
-CATALOG_VIRTUAL_IP = Method("Catalog.VirtualIPForService", o.ServiceSpecificRequest, str, is_cacheable=True)
+CATALOG_VIRTUAL_IP = Method("Catalog.VirtualIPForService", o.ServiceSpecificRequest, str, is_cacheable=True,
+    accepts_peer=True)
 
 HEALTH_CHECKS_IN_STATE = Method("Health.ChecksInState", o.ChecksInStateRequest, c.IndexedHealthChecks,
-    is_cacheable=True)
+    is_cacheable=True, accepts_peer=True)
 HEALTH_NODE_CHECKS = Method("Health.NodeChecks", o.NodeSpecificRequest, c.IndexedHealthChecks,
-    is_cacheable=True)
+    is_cacheable=True, accepts_peer=True)
 HEALTH_SERVICE_CHECKS = Method("Health.ServiceChecks", o.ServiceSpecificRequest, c.IndexedHealthChecks,
-    is_cacheable=True)
+    is_cacheable=True, accepts_peer=True)
 HEALTH_SERVICE_NODES = Method("Health.ServiceNodes", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes,
-    is_cacheable=True, is_discovery=True)
+    is_cacheable=True, is_discovery=True, accepts_peer=True)
 
 # Channels count their own reads. Refusing a heartbeat would turn all of them into RPCs.
 SUBSCRIPTION_POLL = Method("Subscription.Poll", sub.ChannelRequest, sub.ChannelEvents, is_rate_limited=False)
 SUBSCRIPTION_CHANGE = Method("Subscription.Change", sub.ChannelRequest, bool, is_rate_limited=False)
 
-INTERNAL_NODE_INFO = Method("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump)
+INTERNAL_NODE_INFO = Method("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump,
+    accepts_peer=True)
 INTERNAL_NODE_DUMP = Method("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump)
-INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump, is_discovery=True)
+INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump, is_discovery=True,
+    accepts_peer=True)
 # Only the agents of Consul read this response, for their user interface.
 INTERNAL_CATALOG_OVERVIEW = Method("Internal.CatalogOverview", o.DCSpecificRequest, dict[str, Any])
 

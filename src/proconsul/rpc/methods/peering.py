@@ -25,4 +25,4 @@ INTERNAL_PEERED_UPSTREAMS = Method("Internal.PeeredUpstreams", o.DCSpecificReque
 INTERNAL_EXPORTED_SERVICES = Method("Internal.ExportedPeeredServices",
     o.DCSpecificRequest, pr.IndexedExportedServices)
 INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",
-    o.ServiceDumpRequest, IndexedServiceList)
+    o.ServiceDumpRequest, IndexedServiceList, accepts_peer=True)

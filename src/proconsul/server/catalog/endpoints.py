@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, sees_row, sees_service
@@ -24,6 +25,7 @@ from proconsul.server.catalog.central_config import merge_rows, merge_service, m
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import HealthEndpoints
+from proconsul.server.catalog.imported import catalog_for
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
@@ -85,50 +87,38 @@ class Catalog:
         return self._datacenters() or [self._context.datacenter]
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.Node)
-        catalog = self._context.store.catalog
         query = select_rows(
             fetch=lambda acl: catalog.nodes(
                 request.node_meta_filters, readable=acl.reports or authorizer.node_read_any()
             ),
             visible=lambda row: authorizer.node_read(row.node),
             wanted=wanted,
-            build=lambda rows: c.IndexedNodes(nodes=near(self._context, request.source, rows)),
+            build=lambda rows: c.IndexedNodes(nodes=near(self._context, request, rows)),
         )
         return await self._scanner.scan("ListNodes", request, call, query)
 
     async def list_services(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServices:
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.ServiceNode)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedServices]]:
             if request.filter:
-                return (yield from self._chosen_services(request, wanted, acl))
-            index, found, watch = yield from self._context.store.catalog.services(
-                request.node_meta_filters, readable=acl.reports or authorizer.service_read_any()
-            )
+                index, found, watch = yield from _chosen_services(catalog, request, wanted, acl)
+            else:
+                index, found, watch = yield from catalog.services(
+                    request.node_meta_filters, readable=acl.reports or authorizer.service_read_any()
+                )
             shown = yield from acl.rows(
                 found.items(), lambda item: authorizer.service_read(item[0])
             )
-            return acl.result(index, c.IndexedServices(services=dict(shown)), watch)
+            response = c.IndexedServices(services=dict(shown), peer_name=request.peer_name or UNSET)
+            return acl.result(index, response, watch)
 
         return await self._scanner.scan("ListServices", request, call, query)
-
-    def _chosen_services(
-        self, request: o.DCSpecificRequest, wanted: Filter, acl: AclFilter
-    ) -> Steps[QueryResult[c.IndexedServices]]:
-        """Returns the services with an instance that matches the filter and whose node may be read."""
-        index, dump, watch = yield from self._context.store.catalog.service_dump(
-            readable=acl.reports or acl.authorizer.service_read_any()
-        )
-        dump = yield from acl.instances(dump)
-        meta = request.node_meta_filters
-        dump = yield from filter_rows(dump, lambda row: has_meta(row.node.meta, meta))
-        rows = yield from map_rows(dump, lambda row: service_node(row.node, row.service))
-        rows = yield from wanted.select(rows)
-        found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
-        return acl.result(index, c.IndexedServices(services=found), watch)
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
         authorizer = call.authorizer
@@ -149,11 +139,12 @@ class Catalog:
     ) -> c.IndexedServiceNodes:
         if not request.service_name and not request.service_address:
             raise RequestError("Must provide service name")
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
         if request.connect and not authorizer.service_read(request.service_name):
             return c.IndexedServiceNodes()
         wanted = await load_filter(request.filter, c.ServiceNode)
-        catalog, name = self._context.store.catalog, request.service_name
+        name = request.service_name
 
         def fetch(acl: AclFilter) -> Steps[QueryResult[list[c.ServiceNode]]]:
             found = yield from catalog.service_nodes(
@@ -173,29 +164,23 @@ class Catalog:
             visible=partial(sees_row, authorizer),
             wanted=wanted,
             build=lambda rows: c.IndexedServiceNodes(
-                service_nodes=near(self._context, request.source, rows)
+                service_nodes=near(self._context, request, rows)
             ),
         )
-        count_query(self._context, "consul.catalog.service.query", request.service_name)
+        count_query(self._context, "consul.catalog.service.query", request)
         return await self._scanner.scan("ServiceNodes", request, call, query)
-
-    def _visible_node(self, name_or_id: str, acl: AclFilter) -> QueryResult[c.NodeServices | None]:
-        """A hidden node is noted only by its name, since prefixes would reveal its ID digit by digit."""
-        catalog = self._context.store.catalog
-        found = catalog.node_services(name_or_id, acl.authorizer.node_read)
-        acl.note(found.value is not None or catalog.node_row(name_or_id) is None)
-        return found
 
     async def node_services(
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedNodeServices:
         if not request.node:
             raise RequestError("Must provide node")
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeServices]]:
-            index, found, watch = self._visible_node(request.node, acl)
+            index, found, watch = _visible_node(catalog, request.node, acl)
             if found is None:
                 return acl.result(index, c.IndexedNodeServices(node_services=None), watch)
             allowed = yield from acl.rows(
@@ -212,11 +197,12 @@ class Catalog:
     ) -> c.IndexedNodeServiceList:
         if not request.node:
             raise RequestError("Must provide node")
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeServiceList]]:
-            index, found, watch = self._visible_node(request.node, acl)
+            index, found, watch = _visible_node(catalog, request.node, acl)
             if found is None:
                 response = c.IndexedNodeServiceList(node_services=c.NodeServiceList())
                 return acl.result(index, response, watch)
@@ -259,6 +245,31 @@ class Catalog:
             Endpoint(methods.CATALOG_NODE_SERVICES, Cost.ROWS, self.node_services),
             Endpoint(methods.CATALOG_NODE_SERVICE_LIST, Cost.ROWS, self.node_service_list),
         ]
+
+
+def _chosen_services(
+    catalog: CatalogQueries, request: o.DCSpecificRequest, wanted: Filter, acl: AclFilter
+) -> Steps[QueryResult[dict[str, list[str]]]]:
+    """Returns the services with an instance that matches the filter and whose node may be read."""
+    index, dump, watch = yield from catalog.service_dump(
+        readable=acl.reports or acl.authorizer.service_read_any()
+    )
+    dump = yield from acl.instances(dump)
+    meta = request.node_meta_filters
+    dump = yield from filter_rows(dump, lambda row: has_meta(row.node.meta, meta))
+    rows = yield from map_rows(dump, lambda row: service_node(row.node, row.service))
+    rows = yield from wanted.select(rows)
+    found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
+    return QueryResult(index, found, watch)
+
+
+def _visible_node(
+    catalog: CatalogQueries, name_or_id: str, acl: AclFilter
+) -> QueryResult[c.NodeServices | None]:
+    """A hidden node is noted only by its name, since prefixes would reveal its ID digit by digit."""
+    found = catalog.node_services(name_or_id, acl.authorizer.node_read)
+    acl.note(found.value is not None or catalog.node_row(name_or_id) is None)
+    return found
 
 
 def _estimated_bytes(request: c.RegisterRequest) -> int:

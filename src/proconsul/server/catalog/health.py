@@ -15,11 +15,11 @@ from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_FAILOVER
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover, fails_over
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
-from proconsul.domain.options import QuerySource
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.catalog.central_config import merge_instance, merge_rows
+from proconsul.server.catalog.imported import catalog_for
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, count_query, select_rows
@@ -27,7 +27,6 @@ from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows
 
-_NOWHERE = QuerySource()
 _EXCLUDE_CRITICAL = 1
 
 
@@ -44,7 +43,7 @@ class HealthEndpoints:
         request: o.QueryOptions,
         call: Call,
         fetch: Callable[[AclFilter], QueryResult[list[c.HealthCheck]]],
-        source: QuerySource = _NOWHERE,
+        order: Callable[[list[c.HealthCheck]], list[c.HealthCheck]] = list,
     ) -> c.IndexedHealthChecks:
         """Returns the checks from `fetch` that the caller may see and that match the filter."""
         wanted = await load_filter(request.filter, c.HealthCheck)
@@ -52,32 +51,35 @@ class HealthEndpoints:
             fetch=fetch,
             visible=lambda row: sees_row(call.authorizer, row),
             wanted=wanted,
-            build=lambda rows: c.IndexedHealthChecks(
-                health_checks=near(self._context, source, rows)
-            ),
+            build=lambda rows: c.IndexedHealthChecks(health_checks=order(rows)),
         )
         return await self._scanner.scan(method, request, call, query)
 
     async def checks_in_state(
         self, request: o.ChecksInStateRequest, call: Call
     ) -> c.IndexedHealthChecks:
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
 
         def fetch(acl: AclFilter) -> QueryResult[list[c.HealthCheck]]:
-            return self._context.store.catalog.checks_in_state(
+            return catalog.checks_in_state(
                 request.state,
                 request.node_meta_filters,
                 readable=acl.reports or authorizer.node_read_any(),
             )
 
-        return await self._checks("ChecksInState", request, call, fetch, request.source)
+        return await self._checks(
+            "ChecksInState", request, call, fetch, partial(near, self._context, request)
+        )
 
     async def node_checks(
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedHealthChecks:
+        catalog, call = catalog_for(self._context, request.peer_name, call)
+
         def fetch(acl: AclFilter) -> QueryResult[list[c.HealthCheck]]:
             readable = acl.reports or call.authorizer.node_read_any()
-            return self._context.store.catalog.node_checks(request.node, readable=readable)
+            return catalog.node_checks(request.node, readable=readable)
 
         return await self._checks("NodeChecks", request, call, fetch)
 
@@ -86,10 +88,10 @@ class HealthEndpoints:
     ) -> c.IndexedHealthChecks:
         if request.tag_filter:
             raise RequestError("Tag filtering is not supported")
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
 
         def fetch(acl: AclFilter) -> QueryResult[list[c.HealthCheck]]:
-            catalog = self._context.store.catalog
             return catalog.service_checks(
                 acl.visible_name(request.service_name, catalog.spellings_in_checks),
                 request.node_meta_filters,
@@ -97,13 +99,18 @@ class HealthEndpoints:
                 or (authorizer.node_read_any() and authorizer.service_read_any()),
             )
 
-        return await self._checks("ServiceChecks", request, call, fetch, request.source)
+        return await self._checks(
+            "ServiceChecks", request, call, fetch, partial(near, self._context, request)
+        )
 
     async def service_nodes(
         self, request: o.ServiceSpecificRequest, call: Call
     ) -> c.IndexedCheckServiceNodes:
         if not request.service_name:
             raise RequestError("Must provide service name")
+        if request.ingress and request.peer_name:
+            raise RequestError("Peers do not export ingress gateways")
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
         if (request.connect or request.ingress) and not authorizer.service_read(
             request.service_name
@@ -117,11 +124,11 @@ class HealthEndpoints:
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedCheckServiceNodes]]:
             store = self._context.store
-            name = acl.visible_name(request.service_name, store.catalog.spellings)
+            name = acl.visible_name(request.service_name, catalog.spellings)
             if request.ingress and not request.connect and not tags:
                 index, rows, watch = yield from store.gateways.gateways_of(name)
             else:
-                index, rows, watch = yield from store.catalog.check_service_nodes(
+                index, rows, watch = yield from catalog.check_service_nodes(
                     name, tags=tags, connect=request.connect, readable=acl.sees_instances
                 )
             if meta:
@@ -137,14 +144,14 @@ class HealthEndpoints:
                 rows = yield from filter_rows(
                     rows, partial(_is_healthy, request.health_filter_type)
                 )
-            rows = near(self._context, request.source, rows, lambda row: row.node.node)
+            rows = near(self._context, request, rows, lambda row: row.node.node)
             result = acl.result(index, c.IndexedCheckServiceNodes(nodes=rows), watch)
-            is_visible = name == request.service_name
-            if request.with_failover and is_visible and not any(row.is_passing for row in rows):
+            is_ours = name == request.service_name and not request.peer_name
+            if request.with_failover and is_ours and not any(row.is_passing for row in rows):
                 return _with_failover(store, name, result)
             return result
 
-        count_query(self._context, "consul.health.service.query", request.service_name)
+        count_query(self._context, "consul.health.service.query", request)
         return await self._scanner.scan("ServiceNodes", request, call, query)
 
     def endpoints(self) -> list[Endpoint]:

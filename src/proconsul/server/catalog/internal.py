@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from functools import partial
 from typing import Any
 
 from msgspec import UNSET
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
-from proconsul.domain.filters.filter import Filter
+from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.requests import IntentionQueryRequest
 from proconsul.rpc import methods
@@ -19,8 +20,10 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.overviews import count_by_health, intentions_behind, topology
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
+from proconsul.server.catalog.imported import catalog_for, of_all_peers
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner
+from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.tables import NO_SERVICE
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
@@ -35,60 +38,65 @@ class Internal:
         self._process_id = uuid.uuid4().hex
 
     async def node_info(self, request: o.NodeSpecificRequest, call: Call) -> c.IndexedNodeDump:
-        return await self._dump(request, request.node, call)
-
-    async def node_dump(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodeDump:
-        return await self._dump(request, None, call)
-
-    async def _dump(
-        self, options: o.QueryOptions, node: str | None, call: Call
-    ) -> c.IndexedNodeDump:
-        authorizer = call.authorizer
-        # Consul's NodeInfo takes no filter.
-        wanted = await load_filter(options.filter if node is None else "", c.NodeInfo)
+        catalog, call = catalog_for(self._context, request.peer_name, call)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeDump]]:
-            index, rows, watch = yield from self._context.store.catalog.node_dump(
-                node, readable=acl.reports or authorizer.node_read_any()
-            )
-            if not authorizer.is_unrestricted():
-                rows = yield from acl.rows(rows, lambda row: authorizer.node_read(row.node))
-                rows = yield from map_rows(rows, acl.visible_part)
-            rows = yield from wanted.select(rows)
+            # Consul's NodeInfo takes no filter.
+            index, rows, watch = yield from _nodes(request.node, EVERYTHING, catalog, acl)
             return acl.result(index, c.IndexedNodeDump(dump=rows), watch)
 
-        method = "NodeDump" if node is None else "NodeInfo"
-        return await self._scanner.scan(method, options, call, query)
+        return await self._scanner.scan("NodeInfo", request, call, query)
+
+    async def node_dump(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodeDump:
+        store = self._context.store
+        fetch = partial(_nodes, None, await load_filter(request.filter, c.NodeInfo))
+
+        def query(acl: AclFilter) -> Steps[QueryResult[c.IndexedNodeDump]]:
+            index, rows, watch = yield from fetch(store.catalog, acl)
+            dump = c.IndexedNodeDump(dump=rows)
+            if request.peer_name == "":
+                imported = yield from of_all_peers(store, acl, fetch)
+                index, watch = max(index, imported.index), watch.merged(imported.watch)
+                dump = replace(dump, imported_dump=imported.value or UNSET)
+            return acl.result(index, dump, watch)
+
+        return await self._scanner.scan("NodeDump", request, call, query)
 
     async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         kind = request.service_kind if request.use_service_kind else None
-        authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.CheckServiceNode)
+        fetch = partial(_instances, kind, wanted)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.ServiceDump]]:
-            if request.mesh_cursor is not UNSET and authorizer.reads_whole_catalog():
+            if request.peer_name:
+                index, rows, watch = yield from fetch(catalog, acl)
+                return acl.result(index, c.ServiceDump(imported_nodes=rows), watch)
+            if request.mesh_cursor is not UNSET and acl.authorizer.reads_whole_catalog():
                 return (yield from self._since_cursor(request.mesh_cursor, wanted))
-            catalog, since = self._context.store.catalog, request.mesh_since
-            readable = acl.reports or (authorizer.node_read_any() and authorizer.service_read_any())
-            if since is None:
-                index, rows, watch = yield from catalog.service_dump(kind, readable=readable)
-            else:
-                index, rows, watch = yield from catalog.mesh_dump(readable=readable)
-            rows = yield from acl.instances(rows)
-            rows = yield from wanted.select(rows)
-            dump = c.ServiceDump(nodes=rows) if since is None else self._changes(rows, since)
-            if kind is None and request.peer_name == "":  # only today's Consul sends this field
-                gateways: list[GatewayService] = []
-                for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
-                    links = self._context.store.gateways.services_of(name).value
-                    gateways += (
-                        row for row in links if acl.note(authorizer.service_read(row.service.name))
-                    )
-                    yield
-                dump = replace(dump, gateways=gateways)
+            if request.mesh_since is not None:
+                return (yield from self._since_index(request.mesh_since, wanted, acl))
+            index, rows, watch = yield from fetch(catalog, acl)
+            dump = c.ServiceDump(nodes=rows)
+            if request.peer_name == "":  # user interfaces and today's Consul send this field
+                imported = yield from of_all_peers(self._context.store, acl, fetch)
+                index, watch = max(index, imported.index), watch.merged(imported.watch)
+                gateways = UNSET if kind is not None else (yield from self._links(rows, acl))
+                dump = replace(dump, gateways=gateways, imported_nodes=imported.value or UNSET)
             return acl.result(index, dump, watch)
 
         return await self._scanner.scan("ServiceDump", request, call, query)
+
+    def _links(self, rows: list[c.CheckServiceNode], acl: AclFilter) -> Steps[list[GatewayService]]:
+        """Returns the readable services behind the gateways among `rows`."""
+        found: list[GatewayService] = []
+        for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
+            links = self._context.store.gateways.services_of(name).value
+            found += (
+                row for row in links if acl.note(acl.authorizer.service_read(row.service.name))
+            )
+            yield
+        return found
 
     def _since_cursor(self, cursor: str, wanted: Filter) -> Steps[QueryResult[c.ServiceDump]]:
         """Returns the services that have changed, or all for an unknown cursor. It applies no ACLs."""
@@ -103,17 +111,22 @@ class Internal:
             index, c.ServiceDump(nodes=rows, cursor=cursor, replaced=replaced), watch
         )
 
-    def _changes(self, rows: list[c.CheckServiceNode], since: int) -> c.ServiceDump:
+    def _since_index(
+        self, since: int, wanted: Filter, acl: AclFilter
+    ) -> Steps[QueryResult[c.ServiceDump]]:
         """Returns the rows whose service has changed after the index `since`, and the versions of all."""
+        catalog = self._context.store.catalog
+        index, rows, watch = yield from catalog.mesh_dump(readable=_may_see_instances(acl))
+        rows = yield from wanted.select((yield from acl.instances(rows)))
         versions: dict[str, tuple[int, int]] = {}
         changed = []
         for row in rows:
             name = row.service.service
-            index, count = versions.get(name) or (self._context.store.catalog.last_change(name), 0)
-            versions[name] = (index, count + 1)
-            if index > since:
+            version, count = versions.get(name) or (catalog.last_change(name), 0)
+            versions[name] = (version, count + 1)
+            if version > since:
                 changed.append(row)
-        return c.ServiceDump(nodes=changed, versions=versions)
+        return acl.result(index, c.ServiceDump(nodes=changed, versions=versions), watch)
 
     async def overview(self, request: o.DCSpecificRequest, call: Call) -> dict[str, Any]:
         call.authorizer.require("operator:read")
@@ -159,6 +172,33 @@ class Internal:
             Endpoint(methods.INTERNAL_GATEWAY_INTENTIONS, Cost.ROWS, self.gateway_intentions),
             Endpoint(methods.INTERNAL_SERVICE_TOPOLOGY, Cost.ROWS, self.service_topology),
         ]
+
+
+def _nodes(
+    name: str | None, wanted: Filter, catalog: CatalogQueries, acl: AclFilter
+) -> Steps[QueryResult[list[c.NodeInfo]]]:
+    """Returns the visible part of one node or of all."""
+    authorizer = acl.authorizer
+    index, rows, watch = yield from catalog.node_dump(
+        name, readable=acl.reports or authorizer.node_read_any()
+    )
+    if not authorizer.is_unrestricted():
+        rows = yield from acl.rows(rows, lambda row: authorizer.node_read(row.node))
+        rows = yield from map_rows(rows, acl.visible_part)
+    return QueryResult(index, (yield from wanted.select(rows)), watch)
+
+
+def _instances(
+    kind: str | None, wanted: Filter, catalog: CatalogQueries, acl: AclFilter
+) -> Steps[QueryResult[list[c.CheckServiceNode]]]:
+    """Returns the visible instances of one kind or of all."""
+    index, rows, watch = yield from catalog.service_dump(kind, readable=_may_see_instances(acl))
+    rows = yield from acl.instances(rows)
+    return QueryResult(index, (yield from wanted.select(rows)), watch)
+
+
+def _may_see_instances(acl: AclFilter) -> bool:
+    return acl.reports or (acl.authorizer.node_read_any() and acl.authorizer.service_read_any())
 
 
 def _meta_fields(meta: o.QueryMeta) -> dict[str, Any]:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from operator import attrgetter
 from typing import TypeVar
 
+from proconsul.domain import options as o
 from proconsul.domain.catalog.coordinate import Coordinate
-from proconsul.domain.options import QuerySource
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
@@ -18,10 +18,17 @@ _NODE = attrgetter("node")
 
 
 def near(
-    context: ServerContext, source: QuerySource, rows: list[T], node_of: Callable[[T], str] = _NODE
+    context: ServerContext,
+    request: o.DCSpecificRequest | o.ServiceSpecificRequest | o.ChecksInStateRequest,
+    rows: list[T],
+    node_of: Callable[[T], str] = _NODE,
 ) -> list[T]:
-    """Returns the rows in the order that the source of a query asks for, if it is in this datacenter."""
-    if not source.node or source.datacenter != context.datacenter:
+    """Returns the rows in the order that the source of a query asks for, if it is in this datacenter.
+
+    A peer's nodes have no coordinates, even if they have the names of ours.
+    """
+    source = request.source
+    if not source.node or source.datacenter != context.datacenter or request.peer_name:
         return rows
     return nearest_first(context.store, source.node, rows, node_of)
 

@@ -7,6 +7,7 @@ from itertools import chain
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY
 from proconsul.state.catalog.indexes import service_index
+from proconsul.state.catalog.watches import CatalogWatches
 from proconsul.state.gateways import effective_links
 from proconsul.state.tables import (
     CHECKS,
@@ -16,7 +17,7 @@ from proconsul.state.tables import (
     InstanceKey,
     Tables,
 )
-from proconsul.state.watch import Watch, WatchRegistry
+from proconsul.state.watch import Watch
 from proconsul.util.gocase import go_lower
 
 
@@ -25,7 +26,7 @@ class ServiceLookup:
 
     __slots__ = ("_tables", "_watches")
 
-    def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
+    def __init__(self, tables: Callable[[], Tables], watches: CatalogWatches) -> None:
         self._tables = tables
         self._watches = watches
 
@@ -75,7 +76,7 @@ class ServiceLookup:
                 own = self._index_of(self._tables(), lower, checks=checks)
                 return max(own, self._watches.local_index(key), 1)
 
-            return index_now(), Watch(self._watches, (key,), index_now)
+            return index_now(), self._watches.watch((key,), index_now)
         indexes = [] if names else [self._index_of_missing(t, lower, checks=checks)]
         keys: list[Hashable] = [("service", lower)]
         if connect:
@@ -86,7 +87,7 @@ class ServiceLookup:
                 t.gateway_services[at].modify_index for at in t.gateway_names.get(lower, ())
             )
         index = max(*indexes, self._watches.local_index(*keys), 1)
-        return index, Watch(self._watches, tuple(keys))
+        return index, self._watches.watch(tuple(keys))
 
     def _index_of(self, t: Tables, service: str, *, checks: bool) -> int:
         if service not in t.service_names:

@@ -32,6 +32,7 @@ from proconsul.state.catalog.results import (
     tags_by_service,
 )
 from proconsul.state.catalog.services import own_addresses
+from proconsul.state.catalog.watches import CatalogWatches
 from proconsul.state.tables import (
     CHECKS,
     NODE_EXTINCTION,
@@ -41,7 +42,7 @@ from proconsul.state.tables import (
     NodeRows,
     Tables,
 )
-from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows, map_rows, run_to_completion
 
@@ -62,7 +63,7 @@ class CatalogQueries:
 
     __slots__ = ("_lookup", "_tables", "_watches")
 
-    def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
+    def __init__(self, tables: Callable[[], Tables], watches: CatalogWatches) -> None:
         self._tables = tables
         self._watches = watches
         self._lookup = ServiceLookup(tables, watches)
@@ -76,7 +77,7 @@ class CatalogQueries:
         def index_now() -> int:
             return max(self._index_of(*tables), self._watches.local_index(*keys))
 
-        return index_now(), Watch(self._watches, keys, index_now)
+        return index_now(), self._watches.watch(keys, index_now)
 
     def version(self) -> QueryResult[None]:
         """The index of the last change of nodes and services."""
@@ -87,7 +88,7 @@ class CatalogQueries:
         """Returns a watch that fires when one of these would. For many, any catalog change fires it."""
         if len(of_services) > _MERGED_WATCHES_MAX:
             # `first` is the oldest watch, so the result covers all changes since the query began.
-            of_services = [Watch(self._watches, (NODES, SERVICES, CHECKS))]
+            of_services = [self._watches.watch((NODES, SERVICES, CHECKS))]
         return first.merged(*of_services)
 
     # --- nodes
@@ -120,7 +121,7 @@ class CatalogQueries:
         A node that is not `readable` is answered as if it did not exist, also with the same index.
         """
         t, key = self._tables(), go_lower(name_or_id)
-        missing = Watch(self._watches, (("node", key), NODES))
+        missing = self._watches.watch((("node", key), NODES))
         may_be_id = len(key) >= _UUID_PREFIX_LENGTH_MIN and not key.strip("0123456789abcdef-")
         by_id = may_be_id and key not in t.nodes
         if by_id:

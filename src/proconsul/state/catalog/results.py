@@ -82,6 +82,7 @@ def node_info(
         node.meta,
         in_order(services) or None,
         in_order(checks) or None,
+        node.peer_name,
     )
 
 
