@@ -96,7 +96,9 @@ class Federation:
         await self.rpc(name, methods.CONFIG_ENTRY_APPLY, op="upsert", entry=entry)
 
     def services(self, name: str) -> set[str]:
-        return {entry.name for entry in self.servers[name].store.config_entries.all().value}
+        return {
+            entry.name for entry in self.servers[name].store.config_entries.replicated().entries
+        }
 
     def conflicts(self, name: str) -> set[tuple[str, str]]:
         return {(row.name, row.difference) for row in saved(self.servers[name].store)}

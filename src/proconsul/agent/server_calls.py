@@ -56,6 +56,7 @@ class ServerCalls:
             config.identity.datacenter,
             config.performance.rpc_hold_timeout_s,
         )
+        self._primary = config.identity.primary_datacenter
         self._timeout_s = max(config.limits.rpc_client_timeout_s, 0) or CALL_S
         self._router, self._pool, self._scope = router, pool, scope
         self._metrics, self._limit, self._blocking = metrics, limit, config.blocking
@@ -114,6 +115,11 @@ class ServerCalls:
         leader = self.leader.choose(now) if for_leader else None
         return leader or self._router.find_route(self._datacenter)
 
+    def _check_write(self, method: Method, request: Any, via: ServerMeta) -> None:
+        self._router.check_write(self._datacenter, request, via)
+        if method.is_local(request) and request.datacenter not in ("", self._primary):
+            self._router.check_local_write(request.datacenter, via)
+
     async def _send(
         self,
         method: Method,
@@ -135,7 +141,7 @@ class ServerCalls:
             failure: ProconsulError | None = None
             if server is not None:
                 if not method.is_read:
-                    self._router.check_write(self._datacenter, request, server)
+                    self._check_write(method, request, server)
                 try:
                     if finish is not None:
                         return await finish()

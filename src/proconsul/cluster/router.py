@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
+from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
 from proconsul.domain.requirements import requirements
@@ -162,6 +163,16 @@ class Router:
             return
         if problem := self.server_set(datacenter).unstorable(found):
             raise DomainError(problem)
+
+    def check_local_write(self, datacenter: str, via: ServerMeta | None = None) -> None:
+        """Raises `DomainError` if a server could pass a write that is meant for a secondary to the primary.
+
+        Consul and our older builds do that with deletions of `exported-services`.
+        """
+        needed = Capability.PEERING | Capability.RECORDS
+        servers = ServerSet(via.datacenter, [via.replica]) if via else self.server_set(datacenter)
+        if problem := servers.refusal(needed, "has exported-services only in the primary"):
+            raise DomainError(f"nothing was written to {datacenter}, because {problem}")
 
     def remove_server(self, area: str, server: ServerMeta) -> None:
         """Removes a server that left."""

@@ -48,7 +48,7 @@ class Capability(Flag):
     RECORDS = 1 << 10
     """Acts on our own records, such as invitations."""
     OPAQUE_ENTRIES = 1 << 11
-    """Keeps peerings and the kinds that we lack, but derives nothing from them."""
+    """Keeps the kinds that it lacks, but derives nothing from them."""
     IMPLICIT_READ_ONLY_POLICY = 1 << 12
     """Knows the built-in read-only policy even if it is not stored."""
     VAULT_KEY_REFERENCES = 1 << 13

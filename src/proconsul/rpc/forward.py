@@ -361,8 +361,9 @@ class Forwarder:
         """Returns the request with the endpoint's changes; the same object if there are none."""
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
-        primary = self.primary_datacenter
-        if endpoint.method.route is Routing.PRIMARY and request.datacenter != primary:
+        method, primary = endpoint.method, self.primary_datacenter
+        is_for_primary = method.route is Routing.PRIMARY and not method.is_local(request)
+        if is_for_primary and request.datacenter != primary:
             return msgspec.structs.replace(request, datacenter=primary)
         return request
 

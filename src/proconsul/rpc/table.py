@@ -108,6 +108,8 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """None exactly for reads."""
     is_fenced: bool = False
     """True if a call waits while the primary hands its role over, and then goes to the new one."""
+    is_local: Callable[[Any], bool] = lambda _request: False
+    """Returns True for a request that the primary does not own. It is neither sent there nor fenced."""
     access: Access = Access.AGENTS
     is_cacheable: bool = False
     """True if the response depends only on the state, the request and the permissions."""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.mesh.config_entries.messages import is_local_write
 from proconsul.domain.requirements import guarded_requirements, requirements
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.dialer import Destination
@@ -88,6 +89,9 @@ class ServerRoutes:
 
     def check_write(self, datacenter: str, request: object) -> None:
         """Raises `DomainError` if the leader, or a server of another datacenter, would drop a part."""
+        identity = self._context.config.identity
+        if is_local_write(request) and datacenter != identity.primary_datacenter:
+            self._router.check_local_write(datacenter)
         if datacenter != self._context.datacenter:
             self._router.check_write(datacenter, request)
         elif requirements(request):

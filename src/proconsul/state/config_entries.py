@@ -216,9 +216,10 @@ class ConfigEntryQueries:
         keys = sorted(key for key in rows if key[0] in kinds)
         return self._result(kind, [rows[key] for key in keys])
 
-    def replicated(self) -> IndexedGenericConfigEntries:
+    def replicated(self, *, with_local: bool = False) -> IndexedGenericConfigEntries:
         """Returns the entries of all kinds but intentions, with the kinds and fields that we only store."""
-        t, entries = self._tables(), self.all().value
+        t = self._tables()
+        entries = [e for e in self.all().value if with_local or e.KIND not in c.LOCAL_KINDS]
         kept_entries = map(open_request, t.kept.get(_RECORD, {}).values())
         lacking = [
             opaque(kind, struct, []) for _, kind, struct in kept_entries if kind in OPAQUE_KINDS

@@ -38,11 +38,6 @@ def active(t: Tables) -> list[str]:
     return sorted(name for name, row in t.peerings.items() if not row.has_ended)
 
 
-def obstacle(t: Tables) -> str:
-    """Returns the use of peering that rules out a quorum with servers that lack it, or ""."""
-    return f"the peering {names[0]}" if (names := active(t)) else ""
-
-
 def with_id(t: Tables, peering_id: str) -> p.Peering | None:
     """Returns the peering with this ID."""
     key = uuid_key(peering_id)

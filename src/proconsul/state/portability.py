@@ -154,11 +154,6 @@ def proxy_configs(t: Tables) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def _kept_records(t: Tables) -> Iterator[tuple[str, str]]:
-    for name in peerings.active(t):
-        yield unsupported.PEERING, f"peering/{name}"
-    for peer, catalog in t.imported.items():
-        for name in catalog.service_names:
-            yield unsupported.PEERING, f"service/{name}, imported from {peer}"
     for kind, name in t.kept.get(MessageType.CONFIG_ENTRY, ()):
         yield unsupported.KINDS.get(kind, UNKNOWN), f"{kind}/{name}"
     for group, kind, name, _ in t.kept.get(MessageType.RESOURCE_OPERATION, ()):
@@ -198,8 +193,8 @@ def unshareable(t: Tables, release: Release) -> Steps[str]:
 
 def _unshareable_table(t: Tables, release: Release) -> str:
     is_opaque = release.has(Capability.OPAQUE_ENTRIES)
-    if not release.has(Capability.PEERING) and (found := peerings.obstacle(t)):
-        return found
+    if not release.has(Capability.PEERING) and (names := peerings.active(t)):
+        return f"the peering {names[0]}"
     for kind, name in chain(t.config_entries, t.kept.get(MessageType.CONFIG_ENTRY, ())):
         if not release.has(ENTRY_TYPES.get(kind, OpaqueEntry(kind)).NEEDS):
             return f"the config entry {kind}/{name}"

@@ -32,11 +32,6 @@ PROXY_TLS_MODE = "MutualTLSMode in a registration is not supported: set it in se
 COLLECTOR = "The telemetry collector of HCP is not supported: use envoy_extra_stats_sinks_json"
 COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 
-PEERING_REMEDY = (
-    "Only Consul can delete a peering. Without a server of Consul, the way back is `snapshot save`, "
-    "and a restore into new servers of Consul"
-)
-
 KINDS = {
     "api-gateway": API_GATEWAY,
     "bound-api-gateway": API_GATEWAY,

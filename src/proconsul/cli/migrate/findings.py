@@ -22,7 +22,6 @@ from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeServic
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import read_archive
 from proconsul.settings.agent import AgentConfig
-from proconsul.state import peerings
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs, unshareable
 from proconsul.state.store import Store
@@ -145,9 +144,7 @@ class Findings(Struct):
                 "servers has led, they apply its log as 1.8 does, and their blocking indexes differ: "
                 "let the first one lead with `operator raft transfer-leader -id ID`"
             )
-        if found := peerings.obstacle(tables):
-            self.obstacles.append(f"Our servers refuse to join while there is {found}: delete it")
-        elif versions and (found := run_to_completion(unshareable(tables, release))):
+        if versions and (found := run_to_completion(unshareable(tables, release))):
             if release is CONSUL_1_9:
                 self.obstacles.append(
                     f"Upgrade to Consul 1.16 first, because the state has {found}"

@@ -81,6 +81,8 @@ class WriteFence:
         method, handler = endpoint.method, endpoint.handler
 
         async def guarded(request: Any, call: Call) -> Any:
+            if method.is_local(request):
+                return await handler(request, call)
             async with self.admit():
                 if not self._has_moved(endpoint, request):
                     return await handler(request, call)

@@ -1,4 +1,4 @@
-"""The config entries that a new primary datacenter begins with (`config_entries.bootstrap`)."""
+"""The config entries that a new datacenter begins with (`config_entries.bootstrap`)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.kinds import (
     LATER_KINDS,
+    LOCAL_KINDS,
     MESH,
     SERVICE_INTENTIONS,
     UPSERT_CAS,
@@ -24,11 +25,10 @@ log = logging.getLogger("proconsul.server.central_config")
 
 
 async def bootstrap_config_entries(context: ServerContext) -> None:
-    """Writes the entries that do not exist yet, in the primary only. Raises `ProconsulError`."""
-    if not context.config.identity.is_primary:
-        return
+    """Writes the entries that do not exist yet, in a secondary only its own. Raises `ProconsulError`."""
+    is_primary = context.config.identity.is_primary
+    entries = [e for e in context.config.config_entries if is_primary or e.KIND in LOCAL_KINDS]
     # `mesh` comes first, as it may allow permissive mode. Intentions come last, as they need the protocols.
-    entries = context.config.config_entries
     for entry in sorted(
         entries, key=lambda entry: (entry.kind != MESH, entry.kind == SERVICE_INTENTIONS)
     ):

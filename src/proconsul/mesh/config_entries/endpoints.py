@@ -1,6 +1,6 @@
 """`ConfigEntry.*` (agent/consul/config_endpoint.go).
 
-Writes go to the primary datacenter. The other datacenters copy its entries.
+Writes go to the primary datacenter. The other datacenters copy its entries, except for `LOCAL_KINDS`.
 """
 
 from __future__ import annotations
@@ -127,8 +127,10 @@ class ConfigEntries:
         for path in (*request.dropped, *unsupported_fields_in(request.entry)):
             reason = unsupported.explain_path(path) or "remove it"
             raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
-        if self._context.config.identity.is_primary:
-            require_kind(self._context, request.entry.KIND)
+        context = self._context
+        is_for_here = request.datacenter in ("", context.datacenter)
+        if is_for_here if ce.is_local_write(request) else context.config.identity.is_primary:
+            require_kind(context, request.entry.KIND)
         return request
 
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
@@ -241,7 +243,7 @@ class ConfigEntries:
                 return entry.KIND in kinds and acl.note(entry.can_read(call.authorizer))
 
             index, _, watch = store.config_entries.get(c.PROXY_DEFAULTS, "")
-            stored = store.config_entries.replicated()
+            stored = store.config_entries.replicated(with_local=True)
             entries = [*stored.entries]
             # While Consul 1.8 is a server here, secondaries copy the rows instead.
             is_migrated = store.intentions.is_migrated

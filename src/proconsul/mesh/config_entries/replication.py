@@ -53,7 +53,7 @@ class ConfigEntryReplica:
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
         """`ConfigEntry.ListAll` of the primary."""
-        kinds = sorted({*c.ENTRY_TYPES, *OPAQUE_KINDS} - {c.SERVICE_INTENTIONS})
+        kinds = sorted({*c.ENTRY_TYPES, *OPAQUE_KINDS} - {c.SERVICE_INTENTIONS, *c.LOCAL_KINDS})
         response = await self._context.primary.read(
             methods.CONFIG_ENTRY_LIST_ALL,
             DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
@@ -71,7 +71,7 @@ class ConfigEntryReplica:
         wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
-            local, servers = stored.all().value, self._context.raft_servers()
+            local, servers = list(stored.replicated().entries), self._context.raft_servers()
             reachable = (
                 e if servers.has(e.NEEDS) and _can_propose(e) else stored.find(e.kind, e.name)
                 for e in rows.entries

@@ -45,10 +45,11 @@ DISCOVERY_CHAIN_GET = Method("DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.
     timer="consul.discovery_chain.get")
 
 CONFIG_ENTRY_APPLY = write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, Routing.PRIMARY,
-    owner=Owner.PRIMARY, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.config_entry.apply")
+    owner=Owner.PRIMARY, is_local=ce.is_local_write, request_bytes_max=LARGE_REQUEST_BYTES_MAX,
+    timer="consul.config_entry.apply")
 CONFIG_ENTRY_DELETE = write("ConfigEntry.Delete",
     ce.ConfigEntryRequest, ce.ConfigEntryDeleteResponse, Routing.PRIMARY, owner=Owner.PRIMARY,
-    timer="consul.config_entry.delete")
+    is_local=ce.is_local_write, timer="consul.config_entry.delete")
 CONFIG_ENTRY_GET = Method("ConfigEntry.Get", mr.ConfigEntryQuery, ce.ConfigEntryResponse,
     timer="consul.config_entry.get")
 CONFIG_ENTRY_LIST = Method("ConfigEntry.List", mr.ConfigEntryQuery, ce.IndexedConfigEntries,

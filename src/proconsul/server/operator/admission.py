@@ -21,11 +21,9 @@ from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.server.subsystem import Subsystem
 from proconsul.server.verification.members import VerifiedMembers
-from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.util.errors import ProconsulError
-from proconsul.util.unsupported import PEERING_REMEDY
 from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
@@ -119,17 +117,16 @@ class Replacements:
 
 async def _fits(context: ServerContext, server: ServerMeta) -> bool:
     if found := await run_steps(unshareable(context.store.tables, server.release)):
-        has_peering = not server.is_proconsul and peerings.active(context.store.tables)
         log.error(
-            "Server %s runs %s, with which we cannot share %s. It is not added to Raft. %s",
+            "Server %s runs %s, with which we cannot share %s. It is not added to Raft. Remove that, or %s",
             server.name, server.release.label if server.is_proconsul else f"Consul {server.build}", found,
-            PEERING_REMEDY if has_peering else f"Remove that, or {server.replica.remedy}",
+            server.replica.remedy,
         )  # fmt: skip
     return not found
 
 
 class QuorumGuard:
-    """Keeps this server from voting, or at least from leading, where it could not do Consul's work."""
+    """Keeps this server from voting, or at least from leading, under a leader whose log it cannot apply."""
 
     def __init__(
         self,
@@ -151,11 +148,6 @@ class QuorumGuard:
                     f"the leader {server.node} runs Consul Enterprise or a version after 1.22 "
                     f"({server.build}), whose log proconsul cannot apply. Run Consul on this server"
                 )
-        if servers and (found := peerings.obstacle(self._context.store.tables)):
-            return (
-                f"the datacenter has {found}, which proconsul cannot maintain. "
-                "Delete it through an agent of Consul, or run Consul on this server"
-            )
         return ""
 
     def declines_vote(self) -> bool:

@@ -32,7 +32,6 @@ from proconsul.state.portability import Ineffective, examine, unshareable
 from proconsul.state.tables import Tables
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
-from proconsul.util.unsupported import PEERING_REMEDY
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
 if TYPE_CHECKING:
@@ -252,8 +251,6 @@ class Snapshots:
                 f"{feature} ({entries[0]!r:.200}, {len(entries)} in all). "
                 for feature, entries in ineffective
             )
-            if any(name.startswith("peering/") for _, names in ineffective for name in names):
-                features += f"No server of Consul could join afterwards. {PEERING_REMEDY}. "
             raise DomainError(
                 f"nothing was restored, because parts of the snapshot would lose their effect. {features}"
                 "`proconsul migrate check -snapshot FILE` lists them. To restore it anyway, send "

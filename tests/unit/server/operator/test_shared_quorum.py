@@ -9,14 +9,13 @@ from pathlib import Path
 import pytest
 
 from proconsul.app.server import Server
-from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.raft.core.membership import voters
 from proconsul.rpc import methods
-from proconsul.server.operator import admission, autopilot
+from proconsul.server.operator import autopilot
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
@@ -41,10 +40,9 @@ def change(op: str, kind: str) -> ConfigEntryRequest:
     return ConfigEntryRequest(op, "dc1", to_delete(kind, "default", 0))
 
 
-async def test_consul_in_the_place_of_our_voter_is_admitted_again_and_leads_while_services_are_exported(
+async def test_consul_in_the_place_of_our_voter_is_admitted_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(admission, "CHECK_S", 0.1)
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
     async with two_voters(tmp_path) as (leader, other):
         mesh = from_map({"Kind": "mesh", "ValidateClusters": True})
@@ -60,6 +58,3 @@ async def test_consul_in_the_place_of_our_voter_is_admitted_again_and_leads_whil
                 await commit_entry(leader.context, change(op, "file-system-certificate"))
         with pytest.raises(ProconsulError, match="transfer-leader"):
             await leader.call(methods.CONFIG_ENTRY_DELETE, change("", "tcp-route"))
-
-        await leader.context.apply(MessageType.CONFIG_ENTRY, change("upsert", "exported-services"))
-        await until(lambda: other.is_leader)

@@ -6,8 +6,9 @@ Like the peerings that it names, it belongs to one datacenter, and is never repl
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, Self
 
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
@@ -15,8 +16,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.domain.fields import Alias, Tag
-from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.entry import DEFAULT_NAMESPACE, WILDCARD, ConfigEntry
 from proconsul.util.goquote import go_quote as quote
+from proconsul.util.unsupported import NAMESPACES
 
 EXPORTED_SERVICES, EXPORTS_NAME = "exported-services", "default"
 
@@ -43,6 +45,8 @@ class ExportedService(GoStruct, frozen=True, gc=False):
     def problems(self, where: str) -> Iterator[str]:
         if not self.name:
             yield f"{where}: service name cannot be empty"
+        if self.namespace:  # Consul would export the service of the only namespace in its place
+            yield f"{where}.Namespace: {NAMESPACES}"
         if not self.consumers:
             yield f"{where}: must have at least one consumer"
         for at, consumer in enumerate(self.consumers or ()):
@@ -68,6 +72,14 @@ class ExportedServicesConfigEntry(ConfigEntry, frozen=True, gc=False):
             for service in self.services or ()
             if any(consumer.peer == peer for consumer in service.consumers or ())
         } - {CONSUL_SERVICE}
+
+    @override
+    def normalize(self) -> Self:
+        services = self.services and [
+            replace(row, namespace="") if row.namespace == DEFAULT_NAMESPACE else row
+            for row in self.services
+        ]
+        return replace(super().normalize(), services=services)
 
     @override
     def problems(self) -> Iterator[str]:

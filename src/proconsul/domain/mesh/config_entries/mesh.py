@@ -72,7 +72,7 @@ class MeshHttpConfig(GoStruct, frozen=True, gc=False):
 
 
 class PeeringMeshConfig(GoStruct, frozen=True, gc=False):
-    peer_through_mesh_gateways: Annotated[bool, Tag.OMIT_EMPTY] = False
+    peer_through_mesh_gateways: bool = False
 
 
 class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
@@ -89,7 +89,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     validate_clusters: Annotated[bool, Capability.SCHEMA_1_22] = False
     tls: MeshTlsConfig | None = None
     http: MeshHttpConfig | None = None
-    peering: PeeringMeshConfig | None = None
+    peering: Annotated[PeeringMeshConfig | None, Capability.PEERING] = None
 
     @property
     def peers_through_gateways(self) -> bool:

@@ -151,6 +151,11 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
         return cls(body.Op, body.Datacenter, entry, body.Token, tuple(dropped))
 
 
+def is_local_write(request: object) -> bool:
+    """Returns True if a request of any type writes or deletes an entry that the primary does not own."""
+    return isinstance(request, ConfigEntryRequest) and request.entry.KIND in c.LOCAL_KINDS
+
+
 def _message(kind: str, body: _RequestBody) -> bytes:
     return bytes(raw_bytes(encode(kind) + encode(body)))
 
