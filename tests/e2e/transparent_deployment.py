@@ -23,6 +23,23 @@ def spec(*datacenters: DatacenterSpec) -> WorldSpec:
     return WorldSpec(datacenters, acl=AclSpec(open_reads=True), agent_config=PORTS)
 
 
+def redirect_traffic(mesh: Mesh, host: Host, service: str, *flags: str) -> None:
+    argv = [*mesh.world.programs.proconsul(), "connect", "redirect-traffic", "-proxy-uid=0"]
+    argv += [f"-proxy-id={service}-sidecar-proxy", f"-token={mesh.token(service)}"]
+    argv += ["-consul-dns-port=8600", "-exclude-inbound-port=8301", *flags]
+    netns.run(mesh.world.network.command(host, argv))
+
+
+def curl(world: World, host: Host, *arguments: str) -> str:
+    """Returns the name of the instance that responds, or another body, or `REFUSED`."""
+    argv = ["setpriv", "--reuid=65534", "curl", "-qsfk", "-m5", "--noproxy", "*", *arguments]
+    argv = world.network.command(host, argv)
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    if done.returncode:
+        return REFUSED
+    return json.loads(done.stdout)["name"] if done.stdout.startswith("{") else done.stdout
+
+
 class Deployment:
     """`web` runs on `dc1-c1`. Its registration names no upstream."""
 
@@ -36,10 +53,7 @@ class Deployment:
         self.redirect(self.home, "web")
 
     def redirect(self, host: Host, service: str, *flags: str) -> None:
-        argv = [*self.world.programs.proconsul(), "connect", "redirect-traffic", "-proxy-uid=0"]
-        argv += [f"-proxy-id={service}-sidecar-proxy", f"-token={self.mesh.token(service)}"]
-        argv += ["-consul-dns-port=8600", "-exclude-inbound-port=8301", *flags]
-        netns.run(self.network.command(host, argv))
+        redirect_traffic(self.mesh, host, service, *flags)
 
     def outsider(self, host: Host, name: str) -> int:
         """Starts a server outside the mesh, and returns its port."""
@@ -49,13 +63,7 @@ class Deployment:
         return port
 
     def curl(self, *arguments: str, host: Host | None = None) -> str:
-        """Returns the name of the instance that responds, or another body, or `REFUSED`."""
-        argv = ["setpriv", "--reuid=65534", "curl", "-qsfk", "-m5", "--noproxy", "*", *arguments]
-        argv = self.network.command(host or self.home, argv)
-        done = subprocess.run(argv, capture_output=True, text=True, check=False)
-        if done.returncode:
-            return REFUSED
-        return json.loads(done.stdout)["name"] if done.stdout.startswith("{") else done.stdout
+        return curl(self.world, host or self.home, *arguments)
 
     def gets(self, wanted: str, *arguments: str, host: Host | None = None) -> None:
         becomes(lambda: self.curl(*arguments, host=host), wanted)

@@ -16,6 +16,7 @@ from proconsul.testing.datacenters import netns, netns_rules
 from proconsul.testing.datacenters.network import Evidence, HostPorts
 from proconsul.testing.datacenters.publish import Publisher
 from proconsul.testing.datacenters.spec import (
+    DATACENTERS_MAX,
     ENVOY_ADMIN_PORT,
     GRPC_PORT,
     HTTP_PORT,
@@ -39,8 +40,13 @@ _worlds = itertools.count(1)
 class NetnsNetwork:
     """A network of namespaces, which needs root. Their names contain the process id, so several can exist."""
 
-    def __init__(self) -> None:
+    def __init__(self, beside: NetnsNetwork | None = None) -> None:
+        """With `beside`, it uses the WAN of that network, which must be built first and removed last."""
         self._prefix = f"pc{os.getpid()}-{next(_worlds)}"
+        self.wan: str = beside.wan if beside else f"{self._prefix}-wan"
+        """The namespace of the WAN. At most two networks can share it."""
+        self._first_site = DATACENTERS_MAX if beside else 0
+        """The WAN addresses of a datacenter follow from its number plus this."""
         self._hosts: dict[str, Host] = {}
         self._namespaces: list[str] = []
         self._routers: dict[str, str] = {}
@@ -65,31 +71,22 @@ class NetnsNetwork:
         if role is HostRole.CLIENT:
             wan = lan
         elif not server:
-            wan = f"198.51.100.{dc_number * 20 + number}"
+            wan = f"198.51.100.{(self._first_site + dc_number) * 20 + number}"
         elif spec.wan_address is WanAddress.OWN or datacenter.routed:
-            wan = f"203.0.113.{dc_number * 16 + number}"
+            wan = f"203.0.113.{(self._first_site + dc_number) * 16 + number}"
         else:
             wan = lan
         name = node_name(spec, datacenter, role, number)
         return Host(name, role, datacenter, dc_number, number, lan, wan, datacenter.software)
 
     def build(self, hosts: Sequence[Host]) -> None:
-        netns.remove_stale()
-        wan = self._namespace("wan")
-        netns.ip_batch(
-            [
-                "link add wan0 type bridge",
-                f"addr add {_WAN_ROUTER}/24 dev wan0",
-                "link set wan0 up",
-            ],
-            wan,
-        )
-        # Isolated ports reach each other only through the rules of the WAN, never after a redirect
-        self._sysctl(wan, "net.ipv4.ip_forward=1", "net.ipv4.conf.all.send_redirects=0",
-                     "net.ipv4.conf.wan0.send_redirects=0")  # fmt: skip
         gateways = [host for host in hosts if host.is_gateway]
         reachable = [host for host in hosts if host.is_gateway or host.routed]
-        netns.run(netns.command(wan, ["iptables-restore"]), netns_rules.wan_rules(reachable))
+        if self._first_site:
+            for host in reachable:
+                self._insert(self.wan, netns_rules.wan_gateway_rules(host))
+        else:
+            self._add_wan(reachable)
         for name in dict.fromkeys(host.datacenter.name for host in hosts):
             self._add_router(name, [host for host in hosts if host.datacenter.name == name])
         for host in hosts:
@@ -97,7 +94,9 @@ class NetnsNetwork:
         primary = [host for host in gateways if host.is_primary]
         for name, router in self._routers.items():
             members = [host for host in hosts if host.datacenter.name == name]
-            rules = netns_rules.router_rules(members, primary, _router_wan(members[0].dc_number))
+            rules = netns_rules.router_rules(
+                members, primary, self._router_wan(members[0].dc_number)
+            )
             netns.run(netns.command(router, ["iptables-restore"]), rules)
 
     def add(self, host: Host) -> None:
@@ -108,7 +107,7 @@ class NetnsNetwork:
                 self._insert(router, netns_rules.server_rules(host))
             return
         netns.ip_batch([f"addr add {host.wan}/32 dev wan"], router)
-        self._insert(self._prefix + "-wan", netns_rules.wan_gateway_rules(host))
+        self._insert(self.wan, netns_rules.wan_gateway_rules(host))
         if host.is_primary:
             for name, other in self._routers.items():
                 if name != host.datacenter.name:
@@ -179,7 +178,7 @@ class NetnsNetwork:
                 f" primary's gateways, {elsewhere} to anything else,"
                 f" {counts[netns_rules.INTO_SERVERS]} stray ones to servers"
             )
-        crossed = self._counts(self._prefix + "-wan")[netns_rules.NOT_GATEWAY]
+        crossed = self._counts(self.wan)[netns_rules.NOT_GATEWAY]
         isolated = isolated and crossed == 0
         lines.append(f"WAN bridge: {crossed} packets that were not to or from a gateway")
         return Evidence(isolated, tuple(lines))
@@ -187,7 +186,7 @@ class NetnsNetwork:
     def counters(self) -> dict[str, dict[str, int]]:
         """Returns the packets by router ("dc1", ..., "wan") and by chain of `netns_rules`."""
         found = {name: self._counts(router) for name, router in self._routers.items()}
-        found["wan"] = self._counts(self._prefix + "-wan")
+        found["wan"] = self._counts(self.wan)
         return found
 
     def wan_bytes(self, host: Host) -> int:
@@ -227,7 +226,7 @@ class NetnsNetwork:
     def cut_wan(self, *, on: bool) -> None:
         """Drops all packets between datacenters silently."""
         argv = ["iptables", "-I" if on else "-D", "FORWARD", "-j", "DROP"]
-        netns.run(netns.command(self._prefix + "-wan", argv))
+        netns.run(netns.command(self.wan, argv))
 
     def cut_link(self, source: str, destination: str, *, on: bool) -> None:
         """Drops the packets from one datacenter to another silently."""
@@ -236,7 +235,7 @@ class NetnsNetwork:
     def cut_link_command(self, source: str, destination: str, *, on: bool) -> list[str]:
         """Returns the command that `cut_link` runs."""
         hosts = [host for host in self._hosts.values() if host.datacenter.name == destination]
-        addresses = [_router_wan(hosts[0].dc_number), *(h.wan for h in hosts if h.is_gateway)]
+        addresses = [self._router_wan(hosts[0].dc_number), *(h.wan for h in hosts if h.is_gateway)]
         rule = ["FORWARD", "-d", ",".join(addresses), "-j", "DROP"]
         return netns.command(self._routers[source], ["iptables", "-I" if on else "-D", *rule])
 
@@ -247,7 +246,7 @@ class NetnsNetwork:
     def add_distance(self, gateways: Sequence[Host], round_trip_s: float) -> None:
         """Makes round trips to the datacenter of these gateways this much longer than the WAN's own."""
         for gateway in gateways:
-            for address in (gateway.wan, _router_wan(gateway.dc_number)):
+            for address in (gateway.wan, self._router_wan(gateway.dc_number)):
                 self._emulated_wan().delay(address, round_trip_s)
 
     def forget_connections(self) -> None:
@@ -263,25 +262,42 @@ class NetnsNetwork:
 
     def _emulated_wan(self) -> WanEmulator:
         if self._emulator is None:
-            wan = self._prefix + "-wan"
+            wan = self.wan
             # Delayed packets come from another interface than the route to their source has
             interfaces = ("all", "default", "wan0")
             self._sysctl(wan, *(f"net.ipv4.conf.{name}.rp_filter=0" for name in interfaces))
             self._emulator = WanEmulator(wan, "wan0")
         return self._emulator
 
+    def _add_wan(self, reachable: Sequence[Host]) -> None:
+        netns.remove_stale()
+        wan = self._namespace("wan")
+        netns.ip_batch(
+            [
+                "link add wan0 type bridge",
+                f"addr add {_WAN_ROUTER}/24 dev wan0",
+                "link set wan0 up",
+            ],
+            wan,
+        )
+        # Isolated ports reach each other only through the rules of the WAN, never after a redirect
+        self._sysctl(wan, "net.ipv4.ip_forward=1", "net.ipv4.conf.all.send_redirects=0",
+                     "net.ipv4.conf.wan0.send_redirects=0")  # fmt: skip
+        netns.run(netns.command(wan, ["iptables-restore"]), netns_rules.wan_rules(reachable))
+
     def _add_router(self, datacenter: str, hosts: Sequence[Host]) -> None:
-        router, wan = self._namespace(f"{datacenter}-r"), self._prefix + "-wan"
+        router, wan = self._namespace(f"{datacenter}-r"), self.wan
         self._routers[datacenter] = router
-        addresses = [_router_wan(hosts[0].dc_number)]
+        port = f"site{self._first_site + hosts[0].dc_number}"
+        addresses = [self._router_wan(hosts[0].dc_number)]
         addresses += [host.wan for host in hosts if host.is_gateway]
         netns.ip_batch([
-            f"link add {datacenter} netns {wan} type veth peer name wan netns {router}",
+            f"link add {port} netns {wan} type veth peer name wan netns {router}",
         ])  # fmt: skip
         netns.ip_batch([
-            f"link set {datacenter} master wan0",
-            f"link set {datacenter} type bridge_slave isolated on",
-            f"link set {datacenter} up",
+            f"link set {port} master wan0",
+            f"link set {port} type bridge_slave isolated on",
+            f"link set {port} up",
         ], wan)  # fmt: skip
         netns.ip_batch([
             "link add lan type bridge",
@@ -309,8 +325,8 @@ class NetnsNetwork:
         if host.routed:
             default += f" src {host.wan}"
             netns.ip_batch([f"route add {host.wan} dev lan"], router)
-            by = _router_wan(host.dc_number)
-            netns.ip_batch([f"route add {host.wan} via {by}"], self._prefix + "-wan")
+            by = self._router_wan(host.dc_number)
+            netns.ip_batch([f"route add {host.wan} via {by}"], self.wan)
         netns.ip_batch([*addresses, "link set eth0 up", default], name)
         # This lets a host move: without it, deleting its first address would delete the others, too
         self._sysctl(name, "net.ipv4.conf.eth0.promote_secondaries=1")
@@ -353,6 +369,5 @@ class NetnsNetwork:
         )
         netns.run(netns.command(namespace, ["sh", "-c", script]))
 
-
-def _router_wan(dc_number: int) -> str:
-    return f"198.51.100.{dc_number}"
+    def _router_wan(self, dc_number: int) -> str:
+        return f"198.51.100.{self._first_site + dc_number}"

@@ -124,12 +124,13 @@ intentions.
 
 GATEWAY_RULES = """
 mesh = "write"
+peering = "read"
 service "mesh-gateway" { policy = "write" }
 service_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }
 agent_prefix "" { policy = "read" }
 """
-"""The rules for mesh gateways, as in the guides of today's Consul. Consul 1.8 does not know `mesh`."""
+"""The rules for mesh gateways, as in the guides of today's Consul. Consul 1.8 lacks the first two."""
 
 
 def make_tokens(api: Api, acl: AclSpec, timeout_s: float = WAIT_TIMEOUT_S) -> None:

@@ -1,0 +1,23 @@
+"""The peering cases between proconsul and a current Consul, which is the acceptor and then the dialer.
+
+Each case that runs in one direction only has the acceptor call. So both programs call, and are called.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from proconsul.testing.worlds import Worlds
+from tests.e2e.deployments import CURRENT, OURS
+from tests.e2e.peered_clusters import Pair, cluster_spec, peered_clusters
+from tests.e2e.test_cases_of_peers import *  # noqa: F403 - the same tests, with another pair
+
+
+@pytest.fixture(
+    scope="module", params=[(CURRENT, OURS), (OURS, CURRENT)], ids=["we dial", "we accept"]
+)
+def pair(worlds: Worlds, request: pytest.FixtureRequest) -> Iterator[Pair]:  # type: ignore[no-redef]
+    with peered_clusters(worlds, *map(cluster_spec, request.param)) as pair:
+        yield pair

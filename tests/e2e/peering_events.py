@@ -1,0 +1,159 @@
+"""Continuous calls between two peered clusters, and the events that a peering must survive."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+
+from proconsul.pki import certs
+from proconsul.pki.certificates import authorities_of, facts_of
+from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
+from proconsul.testing.datacenters.mesh import Instance, call
+from tests.e2e.e2e_support import leader_of, settles
+from tests.e2e.mesh_cases import becomes, eventually
+from tests.e2e.peered_clusters import DATACENTER, Cluster, Pair
+
+CALL_INTERVAL_S = 0.1
+_ALL_BUT_ADMIN = [
+    {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+]
+
+
+class Calls:
+    """On each side, `web` calls the peer's `db` by TCP, and its `api` by HTTP except for /admin."""
+
+    def __init__(self, pair: Pair) -> None:
+        self.pair = pair
+        self.callers: dict[Cluster, Instance] = {}
+        self.instances: dict[Cluster, list[Instance]] = {}
+        for side in (pair.east, pair.west):
+            side.configure("service-defaults", "api", Protocol="http")
+            side.allow("api", "web", Permissions=_ALL_BUT_ADMIN)
+            side.allow("db", "web")
+            side.export("api", "db")
+            web = side.service(side.home, "web", side.upstream("api"), side.upstream("db"))
+            called = [
+                side.service(side.home, name, instance=f"{name}-for-{side.peer}")
+                for name in ("api", "db")
+            ]
+            self.callers[side], self.instances[side] = web, [web, *called]
+        self.work()
+
+    def work(self) -> None:
+        """Waits until the stream carries changes, and all calls succeed."""
+        self.pair.changes_flow()
+        for (here, there), name in itertools.product(self.pair.directions, ("api", "db")):
+            self.callers[here].reaches(name, f"{name}-for-{there.peer}")
+
+    @contextmanager
+    def during(self, event: str, *, may_fail: bool = False) -> Iterator[None]:
+        """Calls on new connections in the block, and until everything works after it.
+
+        No denied call may pass. Without `may_fail`, no other call may fail.
+        """
+        stop, counter, failed = threading.Event(), itertools.count(), list[str]()
+
+        def keep_calling(here: Cluster, there: Cluster) -> None:
+            web = self.callers[here]
+            for name in itertools.cycle(("api", "db")):
+                if stop.wait(CALL_INTERVAL_S):
+                    return
+                next(counter)
+                try:
+                    assert web.call(name) == f"{name}-for-{there.peer}"
+                except OSError as error:
+                    failed.append(f"{time.strftime('%T')} {name} in {here.peer}: {error!r}")
+                assert not _passes(web, "/admin")
+
+        with ThreadPoolExecutor(2) as pool:
+            callers = [pool.submit(keep_calling, *sides) for sides in self.pair.directions]
+            try:
+                yield
+                ended = time.monotonic()
+                self.work()
+                print(f"[measured] {event}: all works {time.monotonic() - ended:.1f} s later")
+            finally:
+                stop.set()
+                print(f"[measured] {event}: {len(failed)} of {next(counter)} calls failed")
+        for caller in callers:
+            caller.result()
+        assert may_fail or not failed, "\n".join(failed)
+
+
+def _passes(web: Instance, path: str) -> bool:
+    try:
+        call(web.upstreams["api"], path)
+    except OSError:
+        return False
+    return True
+
+
+@contextmanager
+def dead_leader(side: Cluster) -> Iterator[None]:
+    """Kills the leader, and starts it again after the block."""
+    leader = leader_of(side.world, DATACENTER)
+    side.world.agent(leader).kill()
+    yield
+    side.world.start_agent(leader)
+    becomes(lambda: side.primary.get("/v1/operator/autopilot/health")["FailureTolerance"], 1)
+
+
+def active_root(side: Cluster) -> str:
+    roots = eventually(partial(side.primary.get, "/v1/connect/ca/roots"))["Roots"]
+    return str(next(root["RootCert"] for root in roots if root["Active"]))
+
+
+def rotate_ca(side: Cluster) -> None:
+    """Gives the mesh's CA a new key."""
+    config = side.primary.get("/v1/connect/ca/configuration")
+    config["Config"] |= {"PrivateKey": certs.create_ca().key.decode(), "RootCert": ""}
+    side.primary.put("/v1/connect/ca/configuration", config)
+
+
+def new_root_is_used(side: Cluster, other: Cluster, old_root: str) -> None:
+    """Waits until the peer has the side's new root, and the side's services have certificates under it."""
+
+    def all_follow() -> None:
+        root = active_root(side)
+        assert root != old_root
+        assert root.strip() in map(str.strip, other.peering()["PeerCAPems"])
+        for name in ("web", "api", "db"):
+            chain = side.primary.get(f"/v1/agent/connect/ca/leaf/{name}")["CertPEM"]
+            assert facts_of(root).subject_key_id in authorities_of(chain), name
+
+    settles(all_follow)
+
+
+def replace_gateway(side: Cluster, other: Cluster) -> None:
+    """Starts a gateway with new addresses, and retires the old one once nobody sends calls to it."""
+    world = side.world
+    (old,) = world.gateways(DATACENTER)
+    new = world.add_gateway(DATACENTER)
+
+    def peer_uses(*addresses: str) -> None:
+        def has_these_endpoints() -> None:
+            rows = other.imported("db", "connect")
+            assert {row["Service"]["Address"] for row in rows} == set(addresses)
+            admin = EnvoyAdmin(other.world.envoy_admin(other.world.gateways(DATACENTER)[0]))
+            assert (old.wan in str(admin.api.get("/clusters", format="json"))) == (
+                old.wan in addresses
+            )
+
+        settles(has_these_endpoints)
+
+    peer_uses(old.wan, new.wan)
+    # The agent withdraws the gateway and keeps serving its Envoy, as in a planned replacement.
+    world.api(old).put("/v1/agent/service/maintenance/mesh-gateway", enable="true")
+    becomes(
+        lambda: [row["Service"]["Address"] for row in other.imported("db", "connect")], [new.wan]
+    )
+    time.sleep(3)  # calls in flight end, and all Envoys get their endpoints
+    world.api(old, 60).put("/v1/agent/leave")
+    world.retire(old)
+    peer_uses(new.wan)

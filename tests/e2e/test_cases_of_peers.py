@@ -1,0 +1,294 @@
+"""The behaviour of the nine peering cases in Consul 1.16's test/integration/connect/envoy, and more.
+
+Consul runs them without ACLs, and mostly with routes between the clusters. Here only gateways are reachable.
+`tests/current` runs this module with Consul on either side.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
+from proconsul.testing.datacenters.mesh import Instance, Json, call, upstream
+from proconsul.testing.worlds import Api, Worlds
+from tests.e2e.e2e_support import nothing_exchanged, settles
+from tests.e2e.mesh_cases import Case, assert_served_by, becomes
+from tests.e2e.nearest_deployment import resolve
+from tests.e2e.peered_clusters import Cluster, Pair, cluster_spec, peered_clusters
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer]
+
+
+@pytest.fixture(scope="module")
+def pair(worlds: Worlds) -> Iterator[Pair]:
+    with peered_clusters(worlds, cluster_spec(), cluster_spec()) as pair:
+        yield pair
+
+
+class PeerCase:
+    """The services of one test: `s1` calls from `here`, and `there` exports `s2`."""
+
+    def __init__(self, here: Cluster, there: Cluster, local: Case, remote: Case) -> None:
+        self.here, self.there, self.local, self.remote = here, there, local, remote
+        self.s1, self.s2, self.s3 = local.s1, local.s2, local.s3
+        self.virtual = f"virtual-{self.s2}"
+
+    def caller(self, *upstreams: Json, name: str = "") -> Instance:
+        instance = self.here.service(self.here.home, name or self.s1, *upstreams)
+        self.local.callback(self.here.remove, instance)
+        return instance
+
+    def serve_there(self, name: str, *callers: str) -> Instance:
+        """Starts an instance with the ID `remote-<name>`, which the peer's `callers` may call."""
+        self.there.allow(name, *(callers or [self.s1]))
+        self.remote.callback(self.there.primary.delete, f"/v1/config/service-intentions/{name}")
+        return self.remote.service(name, instance=f"remote-{name}")
+
+    def serve_here(self, name: str, caller: str) -> Instance:
+        sources = [{"Name": caller, "Action": "allow"}]
+        self.local.configure("service-intentions", name, Sources=sources)
+        return self.local.service(name)
+
+    def export(self, name: str) -> None:
+        self.there.export(name)
+        self.remote.callback(self.there.export, name, on=False)
+
+    def redirect(self) -> None:
+        to = {"Service": self.s2, "Peer": self.here.peer}
+        self.local.configure("service-resolver", self.virtual, Redirect=to)
+
+    def fail_over(self) -> None:
+        targets = {"*": {"Targets": [{"Peer": self.here.peer}]}}
+        self.local.configure("service-resolver", self.s2, Failover=targets)
+
+    def split(self) -> str:
+        """Returns a service that sends half of its requests to the local `s2`, and half to the peer's."""
+        for name in (self.s2, self.s3, self.virtual):
+            self.local.configure("service-defaults", name, Protocol="http")
+        self.remote.configure("service-defaults", self.s2, Protocol="http")
+        self.redirect()
+        splits = [
+            {"Weight": 50, "Service": name, "ResponseHeaders": {"Set": {"x-split": name}}}
+            for name in (self.s2, self.virtual)
+        ]
+        self.local.configure("service-splitter", self.s3, Splits=splits)
+        return self.s3
+
+    def ingress(self, protocol: str, *services: str) -> list[Api]:
+        """Starts an ingress gateway, and returns a client for the listener of each service."""
+        name, ports = self.local.gateway_name, [self.here.port() for _ in services]
+        hosts = {"Hosts": ["agent"]} if protocol == "http" else {}
+        listeners = [
+            {"Port": port, "Protocol": protocol, "Services": [{"Name": service, **hosts}]}
+            for port, service in zip(ports, services, strict=True)
+        ]
+        self.local.configure("ingress-gateway", name, Listeners=listeners)
+        token = self.here.token(name)
+        self.local.register({"Kind": "ingress-gateway", "Name": name, "ID": name}, token)
+        self.local.envoy(name, f"-proxy-id={name}", token)
+        return [self.local.client(port) for port in ports]
+
+
+def _case(here: Cluster, there: Cluster) -> Iterator[PeerCase]:
+    with Case(there) as remote, Case(here) as local:
+        yield PeerCase(here, there, local, remote)
+
+
+@pytest.fixture
+def case(pair: Pair) -> Iterator[PeerCase]:
+    """The acceptor calls the dialer, as in Consul's cases."""
+    yield from _case(pair.east, pair.west)
+
+
+@pytest.fixture(params=["acceptor calls", "dialer calls"])
+def either(pair: Pair, request: pytest.FixtureRequest) -> Iterator[PeerCase]:
+    yield from _case(*pair.directions[request.param_index])
+
+
+def _gateway(side: Cluster) -> EnvoyAdmin:
+    return EnvoyAdmin(side.world.envoy_admin(side.world.gateways()[0]))
+
+
+def _connections(side: Cluster, cluster: str) -> int:
+    """Counts the connections of the side's gateway to the clusters that match."""
+    return sum(_gateway(side).stats(rf"^cluster\.{cluster}.*\.upstream_cx_total$").values())
+
+
+def _status(client: Api, path: str = "/", **headers: str) -> int:
+    return client.request("GET", path, headers=headers)[0]
+
+
+def _is_split(case: PeerCase, client: Api) -> None:
+    seen = set()
+
+    def both_answer() -> None:
+        status, headers, body = client.request("GET", "/")
+        assert status == 200
+        seen.add((headers["x-split"], json.loads(body)["name"]))
+        assert seen == {(case.s2, case.s2), (case.virtual, f"remote-{case.s2}")}
+
+    settles(both_answer)
+
+
+def test_case_cross_peer_control_plane_mgw(pair: Pair) -> None:
+    pair.changes_flow()
+    for side in (pair.east, pair.west):
+        assert _connections(side, r"server\.primary\.peering") > 0
+        nothing_exchanged(side.world)
+    assert pair.west.peering()["PeerServerAddresses"] == [
+        f"{pair.east.world.gateways()[0].wan}:8443"
+    ]
+
+
+def test_case_cross_peers(either: PeerCase) -> None:
+    case = either
+    case.serve_there(case.s2)
+    case.export(case.s2)
+    allowed = case.caller(case.here.upstream(case.s2))
+    denied = case.caller(case.here.upstream(case.s2), name=case.s3)
+    allowed.reaches(case.s2, f"remote-{case.s2}")
+    assert _connections(case.here, case.s2) > 0
+    # The exporter's own service of that name is not the peer's.
+    sources = [{"Name": case.s3, "Action": "allow"}]
+    sources += [{"Name": case.s1, "Peer": case.there.peer, "Action": "deny"}]
+    case.there.configure("service-intentions", case.s2, Sources=sources)
+    allowed.is_refused(case.s2)
+    with pytest.raises(OSError):
+        denied.call(case.s2)
+    case.there.allow(case.s2, "*")
+    denied.reaches(case.s2, f"remote-{case.s2}")
+    case.there.export(case.s2, on=False)
+    denied.is_refused(case.s2)
+    becomes(partial(case.here.imported, case.s2), [])
+
+
+def test_case_cross_peers_http(either: PeerCase) -> None:
+    case = either
+    case.remote.configure("service-defaults", case.s2, Protocol="http")
+    case.serve_there(case.s2)
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+    ]
+    case.there.allow(case.s2, case.s1, Permissions=permissions)
+    case.export(case.s2)
+    allowed, denied = (
+        case.caller(case.here.upstream(case.s2), name=name).upstreams[case.s2]
+        for name in (case.s1, case.s3)
+    )
+    identity = assert_served_by(allowed, f"remote-{case.s2}")["headers"]["x-forwarded-client-cert"]
+    assert f"/svc/{case.s1}" in identity
+    assert _status(allowed, "/admin") == 403
+    becomes(partial(_status, denied), 403)
+    assert _status(denied, **{"x-forwarded-client-cert": identity}) == 403
+
+
+def test_case_cross_peers_http_router(case: PeerCase) -> None:
+    for name in (case.s2, case.s3):
+        case.remote.configure("service-defaults", name, Protocol="http")
+        case.serve_there(name)
+    to_s3 = {"Service": case.s3, "PrefixRewrite": "/"}
+    routes = [{"Match": {"HTTP": {"PathPrefix": "/s3/"}}, "Destination": to_s3}]
+    case.remote.configure("service-router", case.s2, Routes=routes)
+    case.export(case.s2)
+    client = case.caller(case.here.upstream(case.s2)).upstreams[case.s2]
+    assert_served_by(client, f"remote-{case.s2}")
+    assert assert_served_by(client, f"remote-{case.s3}", "/s3/debug")["path"] == "/debug"
+    assert case.here.imported(case.s3) == []
+
+
+def test_case_cross_peers_resolver_redirect_tcp(case: PeerCase) -> None:
+    case.serve_there(case.s3)
+    case.remote.configure("service-resolver", case.s2, Redirect={"Service": case.s3})
+    case.export(case.s2)
+    case.caller(case.here.upstream(case.s2)).reaches(case.s2, f"remote-{case.s3}")
+
+
+def test_case_cfg_resolver_cluster_peering_failover(either: PeerCase) -> None:
+    case = either
+    case.serve_there(case.s2)
+    case.export(case.s2)
+    local = case.serve_here(case.s2, case.s1)
+    case.fail_over()
+    case.redirect()
+    caller = case.caller(upstream(case.s2), upstream(case.virtual))
+    caller.reaches(case.virtual, f"remote-{case.s2}")
+    caller.reaches(case.s2, case.s2)
+    local.kill()
+    caller.reaches(case.s2, f"remote-{case.s2}")
+    local.start()
+    caller.reaches(case.s2, case.s2)
+
+
+def test_case_cfg_splitter_cluster_peering(case: PeerCase) -> None:
+    split = case.split()
+    case.serve_there(case.s2)
+    case.export(case.s2)
+    case.serve_here(case.s2, case.s1)
+    _is_split(case, case.caller(upstream(split)).upstreams[split])
+
+
+def test_case_cfg_splitter_peering_ingress_gateways(case: PeerCase) -> None:
+    split = case.split()
+    case.serve_there(case.s2, case.local.gateway_name)
+    case.export(case.s2)
+    case.serve_here(case.s2, case.local.gateway_name)
+    to_peer, to_local, to_both = case.ingress("http", case.virtual, case.s2, split)
+    assert_served_by(to_peer, f"remote-{case.s2}")
+    assert_served_by(to_local, case.s2)
+    _is_split(case, to_both)
+
+
+def test_case_ingress_gateway_peering_failover(case: PeerCase) -> None:
+    case.serve_there(case.s2, case.local.gateway_name)
+    case.export(case.s2)
+    local = case.serve_here(case.s2, case.local.gateway_name)
+    case.fail_over()
+    (client,) = case.ingress("tcp", case.s2)
+    becomes(lambda: call(client)["name"], case.s2)
+    local.kill()
+    becomes(lambda: call(client)["name"], f"remote-{case.s2}")
+
+
+def test_only_exported_services_are_found_and_only_under_the_peers_name(either: PeerCase) -> None:
+    case, here = either, either.here
+    for name in (case.s2, case.s3):
+        case.remote.register({"Name": name, "ID": name, "Address": "192.0.2.7", "Port": 80})
+    case.export(case.s2)
+    look_up = partial(resolve, here.world, kind="A", label=here.home.label)
+    becomes(partial(look_up, f"{case.s2}.service.{here.peer}.peer"), "192.0.2.7")
+    assert look_up(f"{case.s3}.service.{here.peer}.peer") == "NXDOMAIN"
+    assert look_up(f"{case.s2}.service") == "NXDOMAIN"
+    query = {"Service": {"Service": case.s2, "Failover": {"Targets": [{"Peer": here.peer}]}}}
+    created = json.loads(here.primary.post("/v1/query", query))["ID"]
+    found = here.primary.get(f"/v1/query/{created}/execute")
+    assert [row["Service"]["PeerName"] for row in found["Nodes"]] == [here.peer]
+
+
+def test_a_deletion_ends_open_connections_and_removes_all_imports(pair: Pair) -> None:
+    for case in _case(pair.east, pair.west):
+        case.serve_there(case.s2)
+        case.export(case.s2)
+        caller = case.caller(case.here.upstream(case.s2))
+        caller.reaches(case.s2, f"remote-{case.s2}")
+        with closing(http.client.HTTPConnection("held")) as held:
+            held.sock = case.local.connect(caller.upstream_ports[case.s2])
+            held.request("GET", "/")
+            assert held.getresponse().read()
+            case.there.operator.delete(f"/v1/peering/{case.there.peer}")
+            held.sock.settimeout(60)
+            assert held.sock.recv(1) == b""
+        becomes(lambda: pair.east.peering()["State"], "TERMINATED")
+        for side in (pair.east, pair.west):
+            becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
+        pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
+        for side in (pair.east, pair.west):
+            becomes(partial(side.operator.get, "/v1/peerings"), [])
+        pair.establish()
+        caller.reaches(case.s2, f"remote-{case.s2}")
