@@ -83,6 +83,7 @@ nav:
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
           - Hub and spoke, and detours: how-to/relays.md
+          - Peer with another cluster: how-to/peering.md
           - Change the primary: how-to/changing-the-primary.md
       - Secure:
           - Keep an audit log: how-to/audit-log.md

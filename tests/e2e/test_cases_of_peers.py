@@ -159,8 +159,7 @@ def test_case_cross_peers(either: PeerCase) -> None:
     sources += [{"Name": case.s1, "Peer": case.there.peer, "Action": "deny"}]
     case.there.configure("service-intentions", case.s2, Sources=sources)
     allowed.is_refused(case.s2)
-    with pytest.raises(OSError):
-        denied.call(case.s2)
+    assert denied.is_refused(case.s2, timeout_s=0)
     case.there.allow(case.s2, "*")
     denied.reaches(case.s2, f"remote-{case.s2}")
     case.there.export(case.s2, on=False)

@@ -17,7 +17,7 @@ from proconsul.runtime.listeners import listeners
 LOOPBACK = "127.0.0.1"
 UPSTREAM_PORTS = range(20000, 21000)
 CHECK_INTERVAL = "5s"
-_UPSTREAM = re.compile(r"([\w-]+)(?:\.([a-z0-9_-]+))?(?::(\d{1,5}))?", re.ASCII)
+_UPSTREAM = re.compile(r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?::(\d{1,5}))?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,20 +27,24 @@ class Upstream:
     """Empty for the nearest one that has the service."""
     port: int
     """0 until one is chosen."""
+    peer: str = ""
 
     @classmethod
     def parse(cls, text: str) -> Upstream:
-        """Parses NAME[.DATACENTER][:PORT]. Raises `CommandError`."""
+        """Parses NAME[.DATACENTER|.PEER.peer][:PORT]. Raises `CommandError`."""
         found = _UPSTREAM.fullmatch(text)
-        if not found or (found[3] and not 1024 <= int(found[3]) < 1 << 16):
+        if not found or (found[4] and not 1024 <= int(found[4]) < 1 << 16):
             raise CommandError(
-                f'-upstream "{text}" must look like api, api.dc2 or api:5000, with a port from 1024'
+                f'-upstream "{text}" must look like api, api.dc2, api.acme.peer or api:5000,'
+                " with a port from 1024"
             )
-        return cls(found[1], found[2] or "", int(found[3] or 0))
+        name, place, is_peer, port = found.groups("")
+        return cls(name, "" if is_peer else place, int(port or 0), place if is_peer else "")
 
     @property
     def label(self) -> str:
-        return f"{self.name}.{self.datacenter}".rstrip(".")
+        place = f"{self.peer}.peer" if self.peer else self.datacenter
+        return f"{self.name}.{place}".rstrip(".")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +66,7 @@ class Definition:
         upstreams = [
             {"destination_name": row.name, "local_bind_port": row.port}
             | ({"datacenter": row.datacenter} if row.datacenter else {})
+            | ({"destination_peer": row.peer} if row.peer else {})
             for row in self.upstreams
         ]
         service = {
@@ -148,7 +153,12 @@ def read(path: Path) -> Definition | None:
         service = json.loads(host.read(path))["service"]
         sidecar = service["connect"]["sidecar_service"]
         upstreams = (
-            Upstream(row["destination_name"], row.get("datacenter", ""), row["local_bind_port"])
+            Upstream(
+                row["destination_name"],
+                row.get("datacenter", ""),
+                row["local_bind_port"],
+                row.get("destination_peer", ""),
+            )
             for row in sidecar["proxy"]["upstreams"]
         )
         check_path = re.sub(r"^\w+://[^/]*", "", service.get("check", {}).get("http", ""))

@@ -223,6 +223,11 @@ class Inspection:
             f"{source} -> {upstream.label}",
             f"{LOOPBACK}:{upstream.port}",
         )
+        if upstream.peer:
+            if self._has_instances({"Service": name, "Peer": upstream.peer}):
+                return Finding(subject, f"{address}, if the intentions of {upstream.peer} allow it")
+            remedy = f"run `proconsul mesh why -peer {upstream.peer} {source} {name}`"
+            return Finding(subject, f"{address}, but no healthy instance is imported", remedy)
         chain = self._get(f"/v1/discovery-chain/{name}", {"compile-dc": upstream.datacenter})[
             "Chain"
         ]
@@ -245,12 +250,10 @@ class Inspection:
         return Finding(subject, f"{address}, but its calls are denied", remedy)
 
     def _has_instances(self, target: Any) -> bool:
+        place = {"peer": target["Peer"]} if target.get("Peer") else {"dc": target["Datacenter"]}
         with suppress(ApiError):
             return bool(
-                self._get(
-                    f"/v1/health/connect/{target['Service']}",
-                    {"dc": target["Datacenter"], "passing": ""},
-                )
+                self._get(f"/v1/health/connect/{target['Service']}", {**place, "passing": ""})
             )
         return False
 

@@ -44,7 +44,8 @@ REPLICATION_S = 30.0
     string_flag("check", "The path of an HTTP check, such as /health. Default: a TCP check."),
     strings_flag(
         "upstream",
-        "A service that it calls, as NAME, NAME.DATACENTER, or either with :PORT. May be repeated.",
+        "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
+        " May be repeated.",
     ),
     bool_flag("dry-run", "Print the files, and change nothing."),
     duration_flag("wait", "How long to wait until the service works. 0 does not wait.", 60.0),
@@ -269,10 +270,12 @@ def _problem(machine: Installed, service: Definition) -> str:
 def _describe(service: Definition) -> None:
     name, address = service.name, f"{LOOPBACK}:{service.port}"
     for row in service.upstreams:
-        out(
-            f"==> {name} reaches {row.label} at {LOOPBACK}:{row.port}, after `proconsul"
-            f" intention create {name} {row.name}`"
+        condition = (
+            f"{row.peer} has exported it, and allowed {name} by an intention"
+            if row.peer
+            else f"`proconsul intention create {name} {row.name}`"
         )
+        out(f"==> {name} reaches {row.label} at {LOOPBACK}:{row.port}, after {condition}")
     if not service.upstreams:
         out(f"==> Other services reach it with `proconsul services add ... -upstream {name}`")
     if not listeners(service.port):
