@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Software, Worlds
-from tests.e2e.e2e_support import command, settles
+from tests.e2e.e2e_support import settles
 from tests.e2e.mesh_cases import assert_served_by, becomes
 from tests.e2e.peered_clusters import DATACENTER, Cluster, cluster_spec, peered_clusters
 from tests.e2e.peering_events import (
@@ -88,29 +88,11 @@ def _restore(side: Cluster, archive: bytes) -> None:
     assert status == 200, error
 
 
-def _status(side: Cluster) -> str:
-    assert side.world.spec.acl is not None
-    token = f"-token={side.world.spec.acl.master}"
-    return command(side.world, side.home, "federation", "status", token)[1]
-
-
-def test_a_restore_of_the_current_secret_needs_no_action(calls: Calls, sides: Sides) -> None:
+def test_a_restore_of_a_snapshot_with_an_old_secret(calls: Calls, sides: Sides) -> None:
     archive = _snapshot(sides[0])
-    calls.work()
-    with calls.during(f"a restore at the peer of {sides[0].peer}"):
-        _restore(sides[0], archive)
-
-
-def test_after_a_restore_of_an_old_secret_status_says_what_to_do(
-    calls: Calls, sides: Sides
-) -> None:
-    archive = _snapshot(sides[0])
-    calls.pair.establish()
-    with calls.during(f"an old secret at the peer of {sides[0].peer}"):
-        _restore(sides[0], archive)
-        for side in sides:
-            becomes(lambda side=side: "peering generate-token" in _status(side), True)  # type: ignore[misc]
+    with calls.during(f"a new secret and a restore at the peer of {sides[0].peer}"):
         calls.pair.establish()
+        _restore(sides[0], archive)
 
 
 def test_proxies_without_agents_call_and_are_called(calls: Calls) -> None:

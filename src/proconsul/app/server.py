@@ -32,6 +32,7 @@ from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
 from proconsul.net.tls_config import TlsContexts
+from proconsul.peering.restore import peering_amendment
 from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
@@ -206,7 +207,10 @@ class Server:
             self.routes,
             self.leadership,
             network.dialer,
-            partial(amendment, self.context),
+            lambda: (
+                amendment(self.context),
+                peering_amendment(self.store, self.context.unix_ns()),
+            ),
         )
         self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
         self.recovery_gate = RecoveryGate(self.context, self.lan, self.membership_exchange)

@@ -190,7 +190,11 @@ def restore(tx: Transaction, type_: MessageType, body: memoryview) -> None:
     """Inserts the row of a snapshot's record. Raises `WireError`."""
     from proconsul.domain.peering.protobuf import decode_stored
 
-    row = decode_stored(msgpack.as_bytes(msgpack.unpack(body)), ROW_TYPES[type_])
+    insert(tx, decode_stored(msgpack.as_bytes(msgpack.unpack(body)), ROW_TYPES[type_]))
+
+
+def insert(tx: Transaction, row: p.Peering | p.TrustBundle | p.Secrets) -> None:
+    """Inserts or replaces a row that has its indexes."""
     match row:
         case p.Peering():
             tx.put(tx.t.peerings, go_lower(row.name), row)

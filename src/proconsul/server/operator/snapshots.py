@@ -10,7 +10,7 @@ import asyncio
 import logging
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
@@ -69,10 +69,10 @@ class Snapshots:
         routes: ServerRoutes,
         leadership: ServerLeadership,
         dialer: Dialer,
-        amendment: Callable[[], Amendment | None],
+        amendments: Callable[[], Iterable[Amendment | None]],
     ) -> None:
-        """`amendment()` returns what a restore must not rewind, or None."""
-        self._amendment = amendment
+        """`amendments()` returns what a restore must not rewind."""
+        self._amendments = amendments
         self._context, self._raft, self._routes = context, raft, routes
         self._leadership = leadership
         # With common slots, two followers that pass requests to each other would wait for each other.
@@ -214,9 +214,9 @@ class Snapshots:
             if meta.version > SNAPSHOT_VERSION:
                 raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
             await self._check(state, force=force)
-            if (amendment := self._amendment()) is not None:
+            if amendments := list(filter(None, self._amendments())):
                 index = max(meta.index, self._raft.applied_index)
-                await asyncio.to_thread(amend, state, index, amendment)
+                await asyncio.to_thread(amend, state, index, *amendments)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             replacing = self._replace(meta, state, for_state.pop_all())

@@ -82,7 +82,7 @@ def _fails(
     request: SnapshotRequest, error: type[ProconsulError], server: _Server | None = None
 ) -> list[str]:
     dialer, server = _Dialer(), server or _Server()
-    endpoint = Snapshots(server, server, server, None, dialer, lambda: None)  # type: ignore[arg-type]
+    endpoint = Snapshots(server, server, server, None, dialer, tuple)  # type: ignore[arg-type]
     with pytest.raises(error):
         run_blocking(endpoint.snapshot(request, nothing()))
     return dialer.tried
