@@ -62,7 +62,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
-        peering(context, server.peer_streams),
+        peering(context, server.peer_streams, server.raft),
         key_value_store(context),
         sessions(context),
         streaming(

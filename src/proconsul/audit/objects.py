@@ -36,6 +36,7 @@ from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
 from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest
 from proconsul.domain.operator import types as operator
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering import requests as peering
 from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Empty, Method
@@ -66,6 +67,9 @@ FIELDS: dict[type, str] = {
     CheckType: "id=check_id name kind",
     CheckDefinition: "id=check_id name service_id kind",
     CoordinateUpdateRequest: "node",
+    peering.GenerateTokenRequest: "name=peer_name server_external_addresses",
+    peering.EstablishRequest: "name=peer_name",
+    peering.DeleteRequest: "name",
     ManualVIPsRequest: "service manual_vips",
     PreparedQueryRequest: "op query.name query.service.service",
     ConfigEntryRequest: "op kind=entry.KIND entry.name entry.sources",

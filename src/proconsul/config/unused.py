@@ -60,10 +60,6 @@ WITHOUT_EFFECT: Unused = {
     "ui_config.metrics_provider_options_json": (str, _CONSOLE),
     "ui_config.dashboard_url_templates": (dict[str, str], "the console has no links to dashboards"),
     "license_path": (str, "no licence is needed"),
-    "peering": (
-        {"enabled": bool},
-        "datacenters are connected by WAN federation, not by cluster peering",
-    ),
     "raft_boltdb": (dict[str, Any], "Raft's log has a store of its own"),
     "raft_logstore": (_LOG_STORE, "Raft's log has a store of its own"),
     "rpc": ({"enable_streaming": bool}, "servers always accept subscriptions"),

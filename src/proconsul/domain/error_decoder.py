@@ -74,6 +74,7 @@ CAUSES: tuple[type[errors.KnownError], ...] = (
     errors.MeshWriteDeniedError, errors.NoBindingError, errors.PermissionDeniedError, errors.AclNotFoundError,
     errors.RootDeniedError, errors.BootstrapClosedError, errors.EnrolmentRefusedError,
     errors.AclDisabledError, errors.ConnectDisabledError,
+    errors.PeeringDisabledError, errors.PeeringTokenRefusedError,
     errors.QueryNotFoundError, errors.IntentionNotFoundError, errors.IntentionOperationError,
     errors.UnknownServiceError, errors.UnknownCheckError, errors.UnknownKindError,
     errors.ProviderStateError, errors.RestoreError, errors.LeaderActionsError,

@@ -210,6 +210,16 @@ class ConnectDisabledError(DisabledError):
     MESSAGE = "Connect must be enabled in order to use this endpoint"
 
 
+class PeeringDisabledError(DisabledError):
+    MESSAGE = "peering must be enabled to use this endpoint"
+
+
+class PeeringTokenRefusedError(RefusalError):
+    """The peer does not accept the secret in its token."""
+
+    MESSAGE = "a new peering token must be generated"
+
+
 class QueryNotFoundError(RefusalError):
     MESSAGE = "Query not found"
 

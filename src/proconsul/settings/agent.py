@@ -20,7 +20,7 @@ from proconsul.settings.network import (
 )
 from proconsul.settings.raft import AutopilotSection, RaftSection
 from proconsul.settings.rules import at_least, between, is_zero, lower_case, not_negative, positive
-from proconsul.settings.services import Checks, Connect
+from proconsul.settings.services import Checks, Connect, PeeringSettings
 from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.settings.telemetry import AuditSection, Logging, Telemetry
 from proconsul.settings.tls import Tls
@@ -161,6 +161,7 @@ class AgentConfig(SettingGroup, frozen=True):
     """[Watches](#watches): commands or URLs that are called when data changes."""
     checks: Checks = Checks()
     connect: Connect = Connect()
+    peering: PeeringSettings = PeeringSettings()
     config_entries: Annotated[
         tuple[Any, ...], Setting("config_entries.bootstrap", written_as=Blocks, debug="")
     ] = ()

@@ -57,6 +57,16 @@ class Checks(SettingGroup, frozen=True):
     reap_interval_s: Annotated[float, derived(debug="Check{}")] = 30.0
 
 
+class PeeringSettings(SettingGroup, frozen=True):
+    """Cluster peering, which shares chosen services with other clusters."""
+
+    block = Block("peering.{}", debug="Peering{}")
+
+    enabled: bool = True
+    """On servers, allows peerings. Without it, their endpoints return an error and existing peerings have no
+    stream. Their data stays, so delete them first."""
+
+
 class Connect(SettingGroup, frozen=True):
     """The service mesh and its CA. The keys of `ca_config` have Go's names, such as `LeafCertTTL`."""
 

@@ -30,6 +30,7 @@ ROW_TYPES: dict[MessageType, type[p.Peering | p.TrustBundle | p.Secrets]] = {
     MessageType.PEERING_SECRETS_WRITE: p.Secrets,
 }
 """The records of snapshots. Each is protobuf in a byte field of msgpack."""
+_STREAMS = "peer-streams"
 _DELETING = "cannot write to peering that is marked for deletion"
 
 
@@ -224,10 +225,11 @@ def _record(row: GoStruct) -> bytes:
 class PeeringQueries:
     """Reads of peerings and trust bundles. There are few, so all reads share one index and one watch."""
 
-    __slots__ = ("_tables", "_watches")
+    __slots__ = ("_streams_index", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
+        self._streams_index = 1
 
     def all(self) -> QueryResult[list[p.Peering]]:
         """Returns all peerings by name, including those that have ended."""
@@ -255,6 +257,15 @@ class PeeringQueries:
         t, key = self._tables(), go_lower(name)
         is_active = key in t.peerings and not t.peerings[key].has_ended
         return self._result(t.trust_bundles.get(key) if is_active else None)
+
+    def streams_version(self) -> QueryResult[None]:
+        """Returns the index and the watch for the status of streams, which is not in the tables."""
+        return QueryResult(self._streams_index, None, Watch(self._watches, (_STREAMS,)))
+
+    def note_stream_change(self, index: int) -> None:
+        """Wakes the readers of that status. `index` must be applied, and higher than all that they have."""
+        self._streams_index = index
+        self._watches.fire({_STREAMS})
 
     def _result(self, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(PEERINGS, TRUST_BUNDLES), 1)

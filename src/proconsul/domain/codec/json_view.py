@@ -131,5 +131,10 @@ def _base64(raw: Raw) -> str | None:
     return None if is_nil(raw) else b64encode(bytes_of(raw)).decode()
 
 
+def optional_time(raw: Raw) -> str | None:
+    """Returns null for a time that is not set, as Go does for a pointer."""
+    return None if is_nil(raw) else _time(raw)
+
+
 def _time(raw: Raw) -> str:
     return format_time(decode_time(bytes_of(raw)))

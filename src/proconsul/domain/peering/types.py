@@ -12,6 +12,7 @@ from msgspec import Raw, field
 
 from proconsul.domain.base import NIL, GoStruct, Uint64
 from proconsul.domain.catalog.types import Locality
+from proconsul.domain.codec.json_view import optional_time
 from proconsul.domain.fields import Tag, ToJson
 
 PENDING, ESTABLISHING, ACTIVE, FAILING = "pending", "establishing", "active", "failing"
@@ -33,9 +34,9 @@ class StreamStatus(GoStruct, frozen=True, gc=False):
 
     imported_services: list[str] | None = None
     exported_services: list[str] | None = None
-    raw_last_heartbeat: Raw = NIL
-    raw_last_receive: Raw = NIL
-    raw_last_send: Raw = NIL
+    raw_last_heartbeat: Annotated[Raw, ToJson(optional_time)] = NIL
+    raw_last_receive: Annotated[Raw, ToJson(optional_time)] = NIL
+    raw_last_send: Annotated[Raw, ToJson(optional_time)] = NIL
 
 
 class Peering(GoStruct, frozen=True, gc=False):

@@ -38,7 +38,7 @@ _PUBLIC_PATH = re.compile(
     r"/v1/(?:kv|catalog|health|config|connect|coordinate|discovery-chain|event|session|internal/ui"
     r"|acl/(?:policy|role|binding-rule|auth-method)|operator/federation/(?:promote|remove)"
     r"|agent/(?:service|check|health|connect|force-leave))/.*"
-    r"|/v1/agent/join/[^=]*|/v1/agent/token/[a-z_]*|/debug/pprof/[a-z]*",
+    r"|/v1/peering/[a-z0-9-]{1,63}|/v1/agent/join/[^=]*|/v1/agent/token/[a-z_]*|/debug/pprof/[a-z]*",
     re.DOTALL,
 )
 """Paths that end with a name. Others may end with a secret, and are shown only up to the route's pattern."""

@@ -14,6 +14,7 @@ from proconsul.util.errors import ProconsulError
 _STATUSES = {
     UnknownIdError: 404,
     errors.AccessDeniedError: 403,
+    errors.PeeringTokenRefusedError: 403,
     errors.GrantRefusedError: 400,
     errors.RetryElsewhereError: 429,
     errors.OverBudgetError: 429,

@@ -18,7 +18,6 @@ from proconsul.util.unsupported import NAMESPACES, PARTITIONS, PEERING, RESOURCE
 
 _AREAS = enterprise("Network areas")
 _LISTS = {
-    "/v1/peerings": PEERING,
     "/v1/exported-services": PEERING,
     "/v1/imported-services": PEERING,
     "/v1/internal/ui/exported-services": PEERING,
@@ -27,7 +26,7 @@ _LISTS = {
     "/v1/operator/area": _AREAS,
     "/v1/operator/segment": enterprise("Network segments"),
 }
-_OF_COMMUNITY = {"/v1/peering/": PEERING, "/api/": RESOURCE_API}
+_OF_COMMUNITY = {"/api/": RESOURCE_API}
 _NOT_FOUND = {
     "/v1/namespace": NAMESPACES,
     "/v1/namespace/": NAMESPACES,

@@ -105,6 +105,13 @@ DISCOVERY_CHAIN = CacheType(
     ),
     may_read=lambda authorizer, request: authorizer.service_read(request.name),
 )  # fmt: skip
+PEERINGS = CacheType(
+    "peers",
+    methods.PEERING_LIST,
+    (),
+    allow_stale=False,
+    may_read=lambda authorizer, _request: authorizer.peering_read(),
+)
 PREPARED_QUERY = CacheType(
     "prepared-query",
     methods.PREPARED_QUERY_EXECUTE,

@@ -1,0 +1,84 @@
+"""Reads of peerings, with the status of their streams (`PeeringRead`, `PeeringList`).
+
+The status is in the leader's memory, so Consul's blocking queries miss its changes. Here, the leader uses up
+an index of Raft when a state or a list of services has changed, and these reads report that index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import NoReturn, TypeVar
+
+from proconsul.domain.peering import requests as pr
+from proconsul.domain.peering.types import Peering
+from proconsul.peering.management import require_enabled
+from proconsul.peering.tracker import StreamTracker
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import read
+from proconsul.state.watch import QueryResult
+
+T = TypeVar("T")
+
+COMPARE_INTERVAL_S = 1.0
+"""How often the streams are compared. This also limits the entries that a flapping peer adds to the log."""
+
+
+class Listing:
+    """The two reads. Each needs `peering:read`."""
+
+    def __init__(
+        self, context: ServerContext, tracker: StreamTracker, applied_index: Callable[[], int]
+    ) -> None:
+        self._context, self._tracker, self._applied_index = context, tracker, applied_index
+        self._peerings = context.store.peerings
+
+    async def get(self, request: pr.PeeringQuery, call: Call) -> pr.IndexedPeering:
+        self._admit(call)
+        return await read(
+            self._context,
+            request,
+            partial(self._with_streams, partial(self._peerings.get, request.name)),
+            lambda row: pr.IndexedPeering(peering=row and self._tracker.shown(row)),
+        )
+
+    async def all(self, request: pr.PeeringQuery, call: Call) -> pr.IndexedPeerings:
+        self._admit(call)
+        return await read(
+            self._context,
+            request,
+            partial(self._with_streams, self._peerings.all),
+            lambda rows: pr.IndexedPeerings(peerings=list(map(self._tracker.shown, rows))),
+        )
+
+    async def announce_changes(self) -> NoReturn:
+        """A leader routine that wakes blocking reads. The times of the last messages do not count."""
+        announced: list[object] = []
+        while True:
+            _, peerings, watch = self._peerings.all()
+            if (current := list(map(self._summary, peerings))) != announced:
+                await self._context.barrier()
+                self._peerings.note_stream_change(self._applied_index())
+                announced = current
+            await next_change([watch], COMPARE_INTERVAL_S if peerings else None)
+
+    def endpoints(self) -> list[Endpoint]:
+        return [
+            Endpoint(methods.PEERING_READ, Cost.POINT, self.get),
+            Endpoint(methods.PEERING_LIST, Cost.ROWS, self.all),
+        ]
+
+    def _admit(self, call: Call) -> None:
+        require_enabled(self._context)
+        call.authorizer.require("peering:read")
+
+    def _with_streams(self, query: Callable[[], QueryResult[T]]) -> QueryResult[T]:
+        (index, value, watch), streams = query(), self._peerings.streams_version()
+        return QueryResult(max(index, streams.index), value, watch.merged(streams.watch))
+
+    def _summary(self, peering: Peering) -> object:
+        status = self._tracker.status(peering.id)
+        return self._tracker.state(peering), set(status.imported), set(status.exported)
