@@ -28,6 +28,7 @@ SHARED_PARAMS = {
     "passing": "Only instances whose checks all pass",
     "tag": "Only instances with this tag. It may be repeated",
     "near": "Sorts by the estimated round trip from this node. `_agent` is the agent's own",
+    "peer": "Reads what this peer exports. It needs `service:write` on any service, or read on all names",
     "node-meta": "Only nodes with this `key:value` in their metadata. It may be repeated",
     "merge-central-config": "Merges `proxy-defaults` and `service-defaults` into proxies",
     "source": "Required: the calling service",

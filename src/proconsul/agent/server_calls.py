@@ -70,14 +70,15 @@ class ServerCalls:
         """Returns the response of a server. Raises `ProconsulError`."""
         self._admit()
         response = await self._send(method, request, encode(request), self._clock())
-        return await decode_response(method, response)
+        return await decode_response(method, response, request)
 
     async def fetch(
         self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
     ) -> tuple[ResponseT, bytes]:
         self._admit()
         response = await self._send(method, request, body, self._clock())
-        return await decode_response(method, response), etag_of(method.name, body, [response])
+        etag = etag_of(method.name, body, [response])
+        return await decode_response(method, response, request), etag
 
     def revalidate(self, read: TaggedRead, done: Callable[[Revalidated], None]) -> None:
         self._metrics.incr("consul.client.rpc", 1)

@@ -60,12 +60,14 @@ class Tag(Flag):
     SIDECAR_INHERITS = auto()
     """A sidecar without a value of its own takes that of its service."""
     KEPT = auto()
-    """We store and return the values that Consul's agents write. Our API and files cannot set the field."""
+    """We store and return what Consul's agents or imports write. Our API and files cannot set the field."""
 
 
 Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16]
 """An optional field that Consul 1.8 lacks. With the default `UNSET`, msgpack omits it too."""
-Kept: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT, Capability.SCHEMA_1_16]
+Imported: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT, Capability.SCHEMA_1_16]
+"""A later field that only the rows of peers have. Filters can select it, and registrations cannot set it."""
+Kept: TypeAlias = Annotated[Imported[T], Tag.NO_FILTER]
 """A later field of a feature that we lack. Its default is `UNSET`."""
 
 
@@ -125,7 +127,7 @@ def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
     if Tag.KEEP_EMPTY in tags:
         tags &= ~Tag.OMIT_EMPTY
     if Tag.KEPT in tags:
-        tags |= Tag.OMIT_EMPTY | Tag.NO_CONFIG | Tag.NO_FILTER
+        tags |= Tag.OMIT_EMPTY | Tag.NO_CONFIG
     if field.name in RAFT_INDEXES:
         tags = tags & ~Tag.OMIT_EMPTY | Tag.NO_COMPARE | Tag.NO_FILTER | Tag.NO_CONFIG
     if constraints := [extra for extra in extras if isinstance(extra, msgspec.Meta)]:

@@ -50,7 +50,7 @@ class Exchange:
         elif isinstance(outcome, ProconsulError):
             raise outcome
         else:
-            response = await decode_response(method, outcome)
+            response = await decode_response(method, outcome, request)
             etag = etag_of(method.name, body, [outcome])
         if etag:
             self.read = TaggedRead(method, getattr(request, method.datacenter_field), body, etag)

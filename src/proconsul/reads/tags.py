@@ -79,7 +79,7 @@ class ConditionalReads:
             response = await self._forwarder.read(method, request, ConditionalBody.of(body, b""))
         if isinstance(response, Encoded):
             etag = etag_of(method.name, body, [response.body])
-            return await decode_response(method, response.body), etag
+            return await decode_response(method, response.body, request), etag
         etag = os.urandom(tags.ETAG_BYTES)  # a response of our own has no encoding to digest
         return response, etag if self._keep(etag, body, dependencies, counted) else b""
 

@@ -19,6 +19,7 @@ from proconsul.domain.acl.authorizer import (
     require_for_large_request,
 )
 from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.imported import require_imported
 from proconsul.domain.codec.decoding import (
     BATCH_BYTES,
     decode_large,
@@ -168,14 +169,19 @@ def charge_response(method: str, size: int) -> None:
         charge(size)
 
 
-async def decode_response(method: Method[Any, ResponseT], response: bytes) -> ResponseT:
+async def decode_response(
+    method: Method[Any, ResponseT], response: bytes, request: object = None
+) -> ResponseT:
     """Decodes the response of another server. Raises `WireError`, and `BusyError` if it is that of a read.
 
-    The response to a write is never refused, because the write has happened.
+    The response to a write is never refused, because the write has happened. Pass the `request` if it may
+    name a peer: `DomainError` is then raised if the server has ignored that.
     """
     type_ = cast("type[ResponseT]", method.response)
     is_short = len(response) <= INLINE_RESPONSE_BYTES_MAX
     decoded = decode(response, type_) if is_short else await compute(decode_large, response, type_)
     if method.is_read and len(response) > BATCH_BYTES:
         charge(RESPONSE_EXPANSION * len(response))
+    if method.accepts_peer and getattr(request, "peer_name", None):
+        require_imported(decoded)
     return decoded

@@ -347,7 +347,7 @@ class Forwarder:
             self._check_write(datacenter, request)
         request = self._without_local_token(method, request)
         response = await self._cross_dc.send(method, datacenter, request, encode(request))
-        return await decode_response(method, response)
+        return await decode_response(method, response, request)
 
     def _without_local_token(self, method: Method, request: Any) -> Any:
         """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
@@ -463,7 +463,7 @@ class Forwarder:
                 request, body = stripped, b""
             there = partial(self._cross_dc.send, method, datacenter, request)
             response = await self._forward(method, request, body or encode(request), there, source)
-            return await self._for_caller(method, response, keeps_encoding)
+            return await self._for_caller(method, request, response, keeps_encoding)
         loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
             changed, began = self._changed, loop.time()
@@ -492,13 +492,15 @@ class Forwarder:
                         raise
                     raise error_for_caller(method, error) from error
             else:
-                return await self._for_caller(method, response, keeps_encoding)
+                return await self._for_caller(method, request, response, keeps_encoding)
             await self._pause(changed)
 
-    async def _for_caller(self, method: Method, response: bytes, keeps_encoding: bool) -> Any:
+    async def _for_caller(
+        self, method: Method, request: Any, response: bytes, keeps_encoding: bool
+    ) -> Any:
         if keeps_encoding:
             return Encoded(response)
-        return await decode_response(method, response)
+        return await decode_response(method, response, request)
 
     async def _pause(self, changed: asyncio.Event) -> None:
         """Waits until the leader has changed, or for a moment: the change may only be visible elsewhere."""

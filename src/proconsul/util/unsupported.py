@@ -63,6 +63,7 @@ _FIELDS = {
     "prioritizebylocality": enterprise("Priorities by locality"),
     "failoverpolicy": enterprise("Failover policies"),
     "sessionname": "Checks of the type session are not supported: use a TTL check",
+    "peername": "Only a cluster peering writes the rows of a peer: omit PeerName",
     "tokennameformat": TOKEN_NAMES,
     "destinationport": enterprise("Named ports in the mesh"),
 }

@@ -31,13 +31,12 @@ def test_the_default_namespace_and_partition_are_dropped_at_any_depth() -> None:
     ("path", "body", "feature"),
     [
         ("kv/a?ns=*", "", "namespaces"),
-        ("kv/a?peer=default", "", "cluster peering"),
+        ("kv/a?peer=default", "", "no rows of peers"),
         ("agent/leave?partition=a", "", "partitions"),
         ("connect/intentions/a", {"SourceNS": "a"}, "namespaces"),
         ("session/create", {"Namespace": "a"}, "namespaces"),
         ("txn", [{"KV": {"Verb": "set", "Key": "a", "Namespace": "a"}}], "namespaces"),
         ("catalog/register", {"Node": "a", "PeerName": "a"}, "cluster peering"),
-        ("query/a", {"Service": {"Failover": {"Targets": [{"Peer": "a"}]}}}, "cluster peering"),
         ("config", {"Kind": "service-intentions", "Partition": "a"}, "partitions"),
         ("config", {"Kind": "service-resolver", "Redirect": {"Namespace": "a"}}, "namespaces"),
         (

@@ -64,7 +64,7 @@ async def _in_routes(client: InventoryClient, datacenter: str, target: str) -> l
         found += (
             Reference("prepared-query", query.name or query.id, "Failover", datacenter)
             for query in queries.queries or ()
-            if target in query.service.failover.named
+            if any(other.datacenter == target for other in query.service.failover.named)
         )
     return found
 

@@ -28,7 +28,7 @@ from proconsul.domain.mesh.rules import (
     gateway_mode_of,
 )
 from proconsul.domain.queries.template import CompiledTemplate, compile_template
-from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
+from proconsul.domain.queries.types import PreparedQuery, QueryFailoverTarget, ServiceQuery
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
@@ -181,9 +181,15 @@ class Routes:
         modes = (route.wanted.gateway_mode, *map(gateway_mode_of, entries))
         # Lookups by DNS or HTTP have no callers, and never use gateways.
         mode = catalog.MeshGatewayConfig(next(filter(None, modes), "") if route.callers else "")
+        first = QueryFailoverTarget(peer=query.service.peer)
         targets = [
-            DiscoveryTarget(service=query.service.service, datacenter=name, mesh_gateway=mode)
-            for name in (home.name, *query.service.failover.among(home.nearest))
+            DiscoveryTarget(
+                service=query.service.service,
+                datacenter=place.datacenter or home.name,
+                mesh_gateway=mode,
+                peer=place.peer or "",
+            )
+            for place in (first, *query.service.failover.among(home.nearest))
         ]
         return route._replace(branches=[targets], query=query.service)
 

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterable
 from enum import IntEnum
 
-from msgspec import Raw
+from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.options import QueryOptions
@@ -29,6 +29,13 @@ class ViewRequest(GoStruct, frozen=True, gc=False):
     token: str = ""
     digest: str = ""
     """The `digest_of` the rows that the client has from an earlier channel."""
+    imported: tuple[str, str] | UnsetType = UNSET
+    """A peer and its service. `service` is then empty, so that a server without peering refuses the view."""
+
+    @property
+    def chars(self) -> int:
+        """The length of all strings together."""
+        return sum(map(len, (self.service, self.token, self.digest, *(self.imported or ()))))
 
 
 class ChannelRequest(QueryOptions, frozen=True, gc=False):

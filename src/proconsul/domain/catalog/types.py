@@ -17,7 +17,16 @@ from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.codec.json_view import DurationString
-from proconsul.domain.fields import RAFT_INDEXES, Field, Kept, Later, Tag, untagged, with_fields
+from proconsul.domain.fields import (
+    RAFT_INDEXES,
+    Field,
+    Imported,
+    Kept,
+    Later,
+    Tag,
+    untagged,
+    with_fields,
+)
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
 
@@ -76,7 +85,7 @@ class Node(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
     locality: Later[Locality] = UNSET
-    peer_name: Kept[str] = UNSET
+    peer_name: Imported[str] = UNSET
 
     def best_address(self, *, wan: bool) -> str:
         """Returns the node's address. With `wan`, it is the one for other datacenters."""
@@ -276,7 +285,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
     ] = False
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    peer_name: Kept[str] = UNSET
+    peer_name: Imported[str] = UNSET
 
     @override
     def is_same(self, other: NodeService) -> bool:
@@ -355,7 +364,7 @@ class ServiceNode(GoStruct, frozen=True, gc=False):
     service_tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
     service_weights: Weights = Weights()
     service_meta: Annotated[dict[str, str] | None, Tag.NEVER_NULL] = None
-    peer_name: Later[str] = UNSET
+    peer_name: Imported[str] = UNSET
 
 
 def service_node(node: Node, service: NodeService) -> ServiceNode:
@@ -451,10 +460,10 @@ class HealthCheck(GoStruct, frozen=True, gc=False):
     definition: Annotated[HealthCheckDefinition, Tag.NO_FILTER] = HealthCheckDefinition()
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    peer_name: Kept[str] = UNSET
-    interval: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
-    timeout: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
-    exposed_port: Annotated[Int64 | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
+    peer_name: Imported[str] = UNSET
+    interval: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_FILTER | Tag.NO_COMPARE] = UNSET
+    timeout: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_FILTER | Tag.NO_COMPARE] = UNSET
+    exposed_port: Annotated[Int64 | UnsetType, Tag.KEPT | Tag.NO_FILTER | Tag.NO_COMPARE] = UNSET
 
 
 class CheckServiceNode(GoStruct, frozen=True, gc=False):
@@ -488,7 +497,7 @@ class NodeInfo(GoStruct, frozen=True, gc=False):
     meta: dict[str, str] | None = None
     services: list[NodeService] | None = None
     checks: list[HealthCheck] | None = None
-    peer_name: Later[str] = UNSET
+    peer_name: Imported[str] = UNSET
 
 
 class NodeServices(GoStruct, frozen=True, gc=False):
@@ -521,7 +530,7 @@ class RegisterRequest(WriteRequest, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
     locality: Later[Locality] = UNSET
-    peer_name: Kept[str] = UNSET
+    peer_name: Imported[str] = UNSET
 
     def changes_node(self, node: Node | None) -> bool:
         """Returns True if the request would change the row of the node itself."""
@@ -553,7 +562,7 @@ class DeregisterRequest(WriteRequest, frozen=True, gc=False):
     node: str = ""
     service_id: str = ""
     check_id: str = ""
-    peer_name: Kept[str] = UNSET
+    peer_name: Imported[str] = UNSET
 
 
 class IndexedNodes(QueryMeta, frozen=True, gc=False):

@@ -215,7 +215,11 @@ def _rewritten(service: ServiceQuery, change: Callable[[str, str], str]) -> Serv
     failover = service.failover
     datacenters = items(".Failover.Datacenters", failover.datacenters)
     targets = failover.targets and [
-        replace(target, datacenter=single(f".Failover.Targets[{n}].Datacenter", target.datacenter))
+        replace(
+            target,
+            datacenter=single(f".Failover.Targets[{n}].Datacenter", target.datacenter),
+            peer=target.peer and single(f".Failover.Targets[{n}].Peer", target.peer),
+        )
         for n, target in enumerate(failover.targets)
     ]
     return replace(
@@ -224,6 +228,7 @@ def _rewritten(service: ServiceQuery, change: Callable[[str, str], str]) -> Serv
         failover=replace(failover, datacenters=datacenters, targets=targets),
         ignore_check_ids=items(".IgnoreCheckIDs", service.ignore_check_ids),
         near=single(".Near", service.near),
+        peer=service.peer and single(".Peer", service.peer),
         tags=items(".Tags", service.tags),
         node_meta=pairs(".NodeMeta", service.node_meta),
         service_meta=pairs(".ServiceMeta", service.service_meta),

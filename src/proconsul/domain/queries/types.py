@@ -13,7 +13,7 @@ from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.catalog.validate import check_node_meta
-from proconsul.domain.fields import Kept, Tag
+from proconsul.domain.fields import Later, Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
 from proconsul.util.goduration import parse_duration_ns
 
@@ -31,14 +31,14 @@ _FAILOVERS_MAX = 1024
 
 
 class QueryFailoverTarget(GoStruct, frozen=True, gc=False):
-    """A datacenter for a failover, as clients since Consul 1.14 may name it."""
+    """A datacenter or a peer for a failover, as clients since Consul 1.14 may name it."""
 
     datacenter: str = ""
-    peer: Kept[str] = UNSET
+    peer: Later[str] = UNSET
 
 
 class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
-    """The datacenters for a failover: first the `nearest_n`, then the named ones."""
+    """The targets of a failover: first the `nearest_n`, then the named ones."""
 
     nearest_n: Int64 = 0
     datacenters: list[str] | None = None
@@ -47,15 +47,16 @@ class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
     ] = UNSET
 
     @property
-    def named(self) -> list[str]:
-        """The named datacenters, in either form."""
-        return self.datacenters or [target.datacenter for target in self.targets or ()]
+    def named(self) -> list[QueryFailoverTarget]:
+        """The named datacenters and peers, in either form."""
+        return [*map(QueryFailoverTarget, self.datacenters or ())] or self.targets or []
 
-    def among(self, nearest: Sequence[str]) -> list[str]:
-        """Returns the datacenters to try, in order. `nearest` has all others, the nearest first."""
+    def among(self, nearest: Sequence[str]) -> list[QueryFailoverTarget]:
+        """Returns the targets to try, in order. `nearest` has all other datacenters, the nearest first."""
         chosen = nearest[: max(self.nearest_n, 0)]
-        named = [dc for dc in self.named if dc in nearest and dc not in chosen]
-        return [*chosen, *named][:_FAILOVERS_MAX]
+        others = set(nearest[len(chosen) :])
+        named = [target for target in self.named if target.peer or target.datacenter in others]
+        return [*map(QueryFailoverTarget, chosen), *named][:_FAILOVERS_MAX]
 
 
 class QueryDNSOptions(GoStruct, frozen=True, gc=False):
@@ -76,7 +77,7 @@ class ServiceQuery(GoStruct, frozen=True, gc=False):
     node_meta: dict[str, str] | None = None
     service_meta: dict[str, str] | None = None
     connect: bool = False
-    peer: Kept[str] = UNSET
+    peer: Later[str] = UNSET
 
 
 class QueryTemplateOptions(GoStruct, frozen=True, gc=False):
@@ -157,13 +158,14 @@ class InAnyOrder(list[CheckServiceNode]):
 
 
 class PreparedQueryExecuteResponse(QueryMeta, frozen=True, gc=False):
-    """The instances, the datacenter where they were found, and the number of failovers."""
+    """The instances, the datacenter or else the peer where they were found, and the number of failovers."""
 
     service: str = ""
     nodes: list[CheckServiceNode] | None = None
     dns: QueryDNSOptions = QueryDNSOptions()
     datacenter: str = ""
     failovers: Int64 = 0
+    peer_name: str | UnsetType = UNSET
 
 
 class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):
@@ -202,8 +204,8 @@ def _failover_problem(failover: QueryDatacenterOptions) -> str | None:
         return f"Bad NearestN '{failover.nearest_n}', must be >= 0"
     if failover.targets and (failover.nearest_n or failover.datacenters):
         return "Targets cannot be populated with NearestN or Datacenters"
-    if failover.targets and not all(failover.named):
-        return "Each of the failover's Targets must name a Datacenter"
+    if any(bool(target.datacenter) == bool(target.peer) for target in failover.targets or ()):
+        return "Each of the failover's Targets must name either a Datacenter or a Peer"
     return None
 
 

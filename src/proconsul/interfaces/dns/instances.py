@@ -41,6 +41,7 @@ class Shape(NamedTuple):
 
     settings: DnsSettings
     datacenter: str
+    """Empty for the instances of a peer."""
     qtype: int
     ttl: int
     port: str = ""
@@ -54,8 +55,20 @@ def address_record(name: Name | None, ip: bytes, qtype: int, ttl: int) -> Record
 
 
 def node_name(shape: Shape, node: Node) -> Name:
-    """Returns `<node>.node.<dc>.<domain>`. Raises `WireError`."""
-    return dns.name_of(f"{node.node}.node.{shape.datacenter}.{shape.settings.domain_text}")
+    """Returns `<node>.node.<dc>.<domain>` or `<node>.node.<peer>.peer.<domain>`. Raises `WireError`."""
+    place = f"{node.peer_name}.peer" if node.peer_name else shape.datacenter
+    return dns.name_of(f"{node.node}.node.{place}.{shape.settings.domain_text}")
+
+
+def alias_of(settings: DnsSettings, node: Node, host: str) -> Name:
+    """Returns the name of an address that is not an IP address. Raises `WireError`.
+
+    A peer may not lead to a name of ours: we would answer with our own records as those of its service.
+    """
+    alias = dns.name_of(host)
+    if node.peer_name and settings.is_in_zone(alias):
+        raise WireError("an imported address is in our own domain")
+    return alias
 
 
 def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
@@ -72,7 +85,7 @@ def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[I
                     meta_of[name] = tuple(records)
                 instance = _with_meta(instance, meta_of[name])
         except (WireError, struct.error):
-            instance = None  # the name of the node or host does not fit in a DNS message
+            instance = None  # the name of the node or host is not allowed, or does not fit in a DNS message
         if instance is not None:
             found.append(instance)
         yield
@@ -107,7 +120,8 @@ def _at_node(shape: Shape, row: CheckServiceNode, ip: bytes) -> InstanceRecords 
 def _at_address(shape: Shape, row: CheckServiceNode, ip: bytes) -> InstanceRecords | None:
     if shape.qtype != dns.SRV:
         return _plain(shape, ip)
-    name = dns.name_of(f"{ip.hex()}.addr.{shape.datacenter}.{shape.settings.domain_text}")
+    place = shape.datacenter and f"{shape.datacenter}."
+    name = dns.name_of(f"{ip.hex()}.addr.{place}{shape.settings.domain_text}")
     return _srv_instance(shape, row, name, ip)
 
 
@@ -142,7 +156,7 @@ def _port(shape: Shape, row: CheckServiceNode) -> int:
 def _aliased(
     shape: Shape, row: CheckServiceNode, host: str, node_ip: bytes | None
 ) -> InstanceRecords | None:
-    alias = dns.name_of(host)
+    alias = alias_of(shape.settings, row.node, host)
     fallback = None if node_ip is None else _at_node(shape, row, node_ip) or _NOTHING
     if shape.qtype == dns.SRV:
         return InstanceRecords(

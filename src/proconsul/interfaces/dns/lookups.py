@@ -18,7 +18,12 @@ from proconsul.domain.queries.types import (
     PreparedQueryExecuteResponse,
 )
 from proconsul.interfaces.dns.addresses import is_healthy
-from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceQuestion
+from proconsul.interfaces.dns.questions import (
+    NodeLookup,
+    QueryLookup,
+    ServiceQuestion,
+    VirtualLookup,
+)
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.reads.agent_cache.types import (
     HEALTH_SERVICES,
@@ -127,7 +132,7 @@ class Lookups:
             service_name=lookup.service,
             service_tags=[lookup.tag],
             tag_filter=bool(lookup.tag),
-            **self._options(lookup.datacenter),
+            **self._options(lookup.datacenter, lookup.peer),
             max_age_ns=int(settings.options.cache_max_age_s * 1e9),
         )
         last = None if needs_server else await self._during_outage(request)
@@ -150,7 +155,9 @@ class Lookups:
 
     async def node(self, lookup: NodeLookup) -> c.Node | None:
         """Returns a node by name. Raises `ProconsulError`, `TimeoutError`."""
-        request = o.NodeSpecificRequest(node=lookup.node, **self._options(lookup.datacenter))
+        request = o.NodeSpecificRequest(
+            node=lookup.node, **self._options(lookup.datacenter, lookup.peer)
+        )
         out: c.IndexedNodeServices = await self._fresh(NODE_SERVICES, request)
         return out.node_services.node if out.node_services is not None else None
 
@@ -172,14 +179,16 @@ class Lookups:
         )
         return out
 
-    async def virtual_ip(self, service: str) -> str:
+    async def virtual_ip(self, lookup: VirtualLookup) -> str:
         """Returns the virtual IP of a service, or "". Raises like `node`."""
-        request = o.ServiceSpecificRequest(service_name=service, **self._options())
+        request = o.ServiceSpecificRequest(
+            service_name=lookup.service, **self._options(peer=lookup.peer)
+        )
         return await self._call(methods.CATALOG_VIRTUAL_IP, request)
 
-    async def nodes(self, datacenter: str = "") -> c.IndexedNodes:
-        """Returns all nodes of a datacenter, by default this one. Raises like `node`."""
-        request = o.DCSpecificRequest(**self._options(datacenter))
+    async def nodes(self, datacenter: str = "", peer: str = "") -> c.IndexedNodes:
+        """Returns all nodes of a peer or a datacenter, by default this one. Raises like `node`."""
+        request = o.DCSpecificRequest(**self._options(datacenter, peer))
         return await self._call(methods.CATALOG_LIST_NODES, request)
 
     async def queries(self, datacenter: str) -> IndexedPreparedQueries:
@@ -187,12 +196,13 @@ class Lookups:
         request = o.DCSpecificRequest(**self._options(datacenter))
         return await self._call(methods.PREPARED_QUERY_LIST, request)
 
-    def _options(self, datacenter: str = "") -> dict[str, Any]:
+    def _options(self, datacenter: str = "", peer: str = "") -> dict[str, Any]:
         """Returns the fields that all requests have. The default datacenter is this one."""
         return {
             "datacenter": datacenter or self._settings.datacenter,
             "token": self.token,
             "allow_stale": self._settings.options.allow_stale,
+            **({"peer_name": peer} if peer else {}),
         }
 
     async def has_datacenter(self, name: str) -> bool:

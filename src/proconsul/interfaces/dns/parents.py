@@ -67,7 +67,7 @@ class Parents:
         """
         datacenter = datacenter_above(labels, self._settings.datacenter.lower())
         if datacenter is not None:
-            return await lookups.has_datacenter(datacenter)
+            return await lookups.has_datacenter(datacenter) or await _is_peer(labels, lookups)
         if labels[0].startswith(b"_"):  # nothing is below these names of RFC 2782
             return False
         try:
@@ -78,25 +78,28 @@ class Parents:
 
     async def _ends_names(self, lookup: Lookup | None, lookups: Lookups) -> bool:
         match lookup:
-            case ServiceQuestion(service, datacenter, tag, connect=False, ingress=False) if tag:
+            case ServiceQuestion(
+                service, datacenter, tag, connect=False, ingress=False, peer=peer
+            ) if tag:
 
                 async def instances(where: str) -> Any:
-                    return (await lookups.service(ServiceQuestion(service, where))).nodes
+                    return (await lookups.service(ServiceQuestion(service, where, peer=peer))).nodes
 
                 async def ends_tags(where: str) -> bool:
-                    key, fetch = ("service", service, where), partial(instances, where)
+                    key, fetch = ("service", service, where, peer), partial(instances, where)
                     return tag in await self._names(key, fetch, self._tags, lookups)
 
                 if not lookups.searched:
                     return await ends_tags(datacenter)
                 everywhere = map(ends_tags, (datacenter, *lookups.searched))
                 return any(await run_concurrently("tags", everywhere))
-            case NodeLookup(node, datacenter):
+            case NodeLookup(node, datacenter, peer):
 
                 async def nodes() -> Any:
-                    return (await lookups.nodes(datacenter)).nodes
+                    return (await lookups.nodes(datacenter, peer)).nodes
 
-                return node in await self._names(("node", datacenter), nodes, _node_names, lookups)
+                key = "node", datacenter, peer
+                return node in await self._names(key, nodes, _node_names, lookups)
             case QueryLookup(query, datacenter):
 
                 async def queries() -> Any:
@@ -121,8 +124,8 @@ class Parents:
             lookups.is_own = False
             return await known.names
         rows = await fetch()
-        # Clients may invent service names, which must not displace the indexes of others.
-        if not rows and names_of == self._tags:
+        # Clients may invent the names of services and peers, which must not displace the indexes of others.
+        if not rows and names_of is not _query_names:
             return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S
@@ -136,6 +139,16 @@ class Parents:
         for row in rows:
             is_shown = addresses.is_healthy(row, only_passing=self._settings.options.only_passing)
             yield (is_shown and row.service.tags) or ()
+
+
+async def _is_peer(labels: Name, lookups: Lookups) -> bool:
+    """Returns True for `<peer>` and `virtual.<peer>`, which end the older names of virtual IPs."""
+    if labels[:-1] not in {(), (b"virtual",)}:
+        return False
+    try:
+        return bool((await lookups.nodes(peer=dns.label_text(labels[-1]))).nodes)
+    except (ProconsulError, TimeoutError):  # older servers have no peers
+        return False
 
 
 def _node_names(rows: list[Node]) -> Iterator[Iterable[str]]:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from proconsul.wire import dns
 
 _KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})
-_QUALIFIERS = frozenset({"dc", "ns", "ap", "port"})
+_QUALIFIERS = frozenset({"dc", "ns", "ap", "port", "peer"})
 """Labels that say what the label before them is, as in `web.service.grpc.port.dc2.dc`."""
 
 
@@ -23,16 +23,19 @@ class ServiceQuestion(Struct, frozen=True):
     connect: bool = False
     ingress: bool = False
     may_fail_over: bool = False
-    """True if the name has no datacenter."""
+    """True if the name has neither a datacenter nor a peer."""
     port: str = ""
     """The name of a port. Only the instances that have it count."""
+    peer: str = ""
+    """From `name.service.<peer>.peer`. The datacenter is then ours, which has the imported rows."""
 
 
 class NodeLookup(Struct, frozen=True):
-    """`name.node[.dc]`."""
+    """`name.node[.dc]`, `name.node.<peer>.peer`."""
 
     node: str
     datacenter: str
+    peer: str = ""
 
 
 class QueryLookup(Struct, frozen=True):
@@ -43,9 +46,10 @@ class QueryLookup(Struct, frozen=True):
 
 
 class VirtualLookup(Struct, frozen=True):
-    """`name.virtual`."""
+    """`name.virtual[.<peer>[.peer]]`."""
 
     service: str
+    peer: str = ""
 
 
 class AddressLookup(Struct, frozen=True):
@@ -91,14 +95,13 @@ def datacenter_above(labels: dns.Name, datacenter: str) -> str | None:
 def _qualifiers(suffixes: list[str]) -> dict[str, str] | None:
     """Parses the labels after the kind. A last one without a qualifier is the datacenter.
 
-    Returns None if they are malformed, or name a peer or another namespace or partition.
+    Returns None if they are malformed, or name another namespace or partition, or a peer's datacenter.
     """
     values = suffixes[::2]
     found = dict(zip([*suffixes[1::2], "dc"], values, strict=False))
     is_default = found.get("ns", "default") == found.get("ap", "default") == "default"
-    return (
-        found if is_default and len(found) == len(values) and found.keys() <= _QUALIFIERS else None
-    )
+    is_known = len(found) == len(values) and found.keys() <= _QUALIFIERS
+    return found if is_default and is_known and not {"dc", "peer"} <= found.keys() else None
 
 
 def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) -> Lookup | None:
@@ -107,20 +110,27 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
     qualifiers = _qualifiers(suffixes)
     if not parts or qualifiers is None or ("port" in qualifiers and kind != "service"):
         return None
-    if kind == "virtual":  # the address does not select a datacenter, so no other may be named
-        is_local = qualifiers.get("dc") in (None, datacenter.lower())
-        return VirtualLookup(".".join(parts)) if is_local else None
-    datacenter, anywhere = qualifiers.get("dc", datacenter), "dc" not in qualifiers
+    peer, other = qualifiers.get("peer", ""), qualifiers.get("dc")
+    if kind == "virtual":
+        if other in (None, datacenter.lower()):
+            return VirtualLookup(".".join(parts), peer)
+        # The address does not select a datacenter, so a label without a qualifier is a peer.
+        return VirtualLookup(".".join(parts), suffixes[-1]) if len(suffixes) % 2 else None
+    if peer and kind in {"ingress", "query"}:
+        return None
+    datacenter, anywhere = other or datacenter, not (other or peer)
     match kind:
         case "service":
             question = _service(parts, datacenter, may_fail_over=anywhere)
-            return replace(question, port=qualifiers.get("port", ""))
+            return replace(question, port=qualifiers.get("port", ""), peer=peer)
         case "connect":
-            return ServiceQuestion(parts[-1], datacenter, connect=True, may_fail_over=anywhere)
+            return ServiceQuestion(
+                parts[-1], datacenter, connect=True, may_fail_over=anywhere, peer=peer
+            )
         case "ingress":
             return ServiceQuestion(parts[-1], datacenter, ingress=True, may_fail_over=anywhere)
         case "node":
-            return NodeLookup(".".join(parts), datacenter)
+            return NodeLookup(".".join(parts), datacenter, peer)
         case _ if len(parts) > 1 and parts[0].startswith("_") and parts[-1].startswith("_"):
             return QueryLookup(".".join(parts[:-1])[1:], datacenter)  # RFC 2782
         case _:

@@ -18,6 +18,8 @@ _RECORDS_MAX = 128
 """How many records of an answer are decoded. The owner of a domain can send thousands. All are forwarded."""
 _ANSWERS = frozenset({dns.NOERROR, dns.NXDOMAIN})
 """With any other code, the next recursor is asked."""
+IMPORTED_LOOKUPS_MAX = 64
+"""The concurrent lookups of names that peers have chosen. Such a name may lead back to us, in a loop."""
 
 
 class Recursion:
@@ -25,6 +27,7 @@ class Recursion:
 
     def __init__(self, settings: DnsSettings, exchange: Exchange, rng: Rng) -> None:
         self._settings, self._exchange, self._rng = settings, exchange, rng
+        self._imported_lookups = 0
 
     @property
     def is_available(self) -> bool:
@@ -68,6 +71,22 @@ class Recursion:
                 return dns.decode(answer, _RECORDS_MAX).answer
         log.error("all resolvers failed for name: name=%s", dns.text_of(name))
         return []
+
+    async def imported_addresses(self, name: Name, *, now: bool) -> list[Record]:
+        """Returns the same for an alias that a peer has chosen, but nothing if it leads into our domain."""
+        if self._imported_lookups >= IMPORTED_LOOKUPS_MAX:
+            return []
+        self._imported_lookups += 1
+        try:
+            records = await self.addresses(name, now=now)
+        finally:
+            self._imported_lookups -= 1
+        names = [record.name for record in records]
+        targets = [record.data[0] for record in records if record.rtype == dns.CNAME]
+        is_ours = (
+            isinstance(n, tuple) and self._settings.is_in_zone(n) for n in (*names, *targets)
+        )
+        return [] if any(is_ours) else records
 
     async def _exchange_with(
         self, request: bytes, question: dns.Question, recursor: tuple[str, int], *, tcp: bool

@@ -15,7 +15,13 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.queries.types import InAnyOrder
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.failover import nearest_instances
-from proconsul.interfaces.dns.instances import InstanceRecords, Shape, address_record, meta_records
+from proconsul.interfaces.dns.instances import (
+    InstanceRecords,
+    Shape,
+    address_record,
+    alias_of,
+    meta_records,
+)
 from proconsul.interfaces.dns.lookups import Lookups, MustWait, rcode_of
 from proconsul.interfaces.dns.parents import Parents
 from proconsul.interfaces.dns.preparation import Preparation, Prepared
@@ -131,8 +137,8 @@ class ZoneResolver:
             case QueryLookup() as lookup:
                 reply.is_repeatable = False  # the result may depend on the client's address
                 await self._query(request, lookup, reply)
-            case VirtualLookup(service):
-                await self._virtual(request, service, reply)
+            case VirtualLookup() as lookup:
+                await self._virtual(request, lookup, reply)
             case AddressLookup(address):
                 if address:
                     rtype = dns.A if len(address) == 4 else dns.AAAA
@@ -185,12 +191,13 @@ class ZoneResolver:
             self._fail(reply, error)
             return
         ttl = self.settings.ttl_of(lookup.service)
-        shape = Shape(self.settings, lookup.datacenter, request.question.qtype, ttl, lookup.port)
+        datacenter = "" if lookup.peer else lookup.datacenter
+        shape = Shape(self.settings, datacenter, request.question.qtype, ttl, lookup.port)
         await self._show(request, shape, rows, (lookup, request.question.qtype), reply)
 
-    async def _virtual(self, request: DnsRequest, service: str, reply: DnsReply) -> None:
+    async def _virtual(self, request: DnsRequest, lookup: VirtualLookup, reply: DnsReply) -> None:
         try:
-            address = await request.lookups.virtual_ip(service)
+            address = await request.lookups.virtual_ip(lookup)
         except (ProconsulError, TimeoutError) as error:
             self._fail(reply, error)
             return
@@ -311,7 +318,7 @@ class ZoneResolver:
             if instance.alias is not None:
                 # An alias counts only if there are no addresses, and then only the first one.
                 if not aliased:
-                    added = await self._alias(request, instance.alias, shape.ttl)
+                    added = await self._alias(request, instance.alias, shape)
                     aliased = [*instance.answer, *added]
                 continue
             reply.answer.extend(instance.answer)
@@ -329,7 +336,7 @@ class ZoneResolver:
             reply.answer.extend(instance.answer)
             if instance.alias is not None and followed < ALIASES_MAX:
                 followed += 1
-                reply.additional.extend(await self._alias(request, instance.alias, shape.ttl))
+                reply.additional.extend(await self._alias(request, instance.alias, shape))
             if free_bytes >= 0:
                 reply.additional.extend(instance.additional)
                 if len(instance.additional) > 1 or instance.alias is not None:
@@ -340,19 +347,22 @@ class ZoneResolver:
                 # The answer is too large already, so `trim` will remove all metadata.
                 reply.additional.extend(instance.additional[:1])
 
-    async def _alias(self, request: DnsRequest, alias: Name, ttl: int) -> list[Record]:
+    async def _alias(self, request: DnsRequest, alias: Name, shape: Shape) -> list[Record]:
         """Returns the records to which an alias leads, with our TTL."""
+        inner = request._replace(with_meta=False)
         found = [
-            record._replace(ttl=ttl)
-            for record in await self._follow(request._replace(with_meta=False), alias)
+            record._replace(ttl=shape.ttl)
+            for record in await self._follow(inner, alias, is_imported=not shape.datacenter)
             if record.rtype in {dns.CNAME, dns.A, dns.AAAA}
         ]
         return found if request.edns is not None else found[:RECURSED_RECORDS_MAX]
 
-    async def _follow(self, request: DnsRequest, alias: Name) -> list[Record]:
+    async def _follow(self, request: DnsRequest, alias: Name, *, is_imported: bool) -> list[Record]:
         """Returns the records to which `alias` leads, from our own domain or from a recursor."""
         if not self.is_ours(dns.lower(alias)):
-            found = await self._recursion.addresses(alias, now=request.lookups.now)
+            recursion = self._recursion
+            resolve = recursion.imported_addresses if is_imported else recursion.addresses
+            found = await resolve(alias, now=request.lookups.now)
             request.lookups.is_own = request.lookups.is_own and request.lookups.now
             return found
         if request.level < 1:
@@ -401,10 +411,11 @@ class ZoneResolver:
             record = address_record(name, ip, qtype, ttl)
             return [] if record is None else [record]
         try:
-            alias = dns.name_of(node.address)
+            alias = alias_of(self.settings, node, node.address)
         except WireError:
             return []
-        return [Record(name, dns.CNAME, ttl, (alias,)), *await self._follow(request, alias)]
+        found = await self._follow(request, alias, is_imported=bool(node.peer_name))
+        return [Record(name, dns.CNAME, ttl, (alias,)), *found]
 
     async def _nameservers(
         self, request: DnsRequest, reply: DnsReply

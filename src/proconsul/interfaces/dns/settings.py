@@ -53,6 +53,11 @@ class DnsSettings:
         found = [(k[:-1], ttl) for k, ttl in self.service_ttl.items() if k.endswith("*")]
         return sorted(found, key=lambda item: -len(item[0]))
 
+    def is_in_zone(self, name: dns.Name) -> bool:
+        """Returns True if a name is one of our domains, or below one."""
+        name = dns.lower(name)
+        return any(zone and name[-len(zone) :] == zone for zone in (self.domain, self.alt_domain))
+
     def ttl_of(self, service: str) -> int:
         """Returns the service's own TTL, else that of the longest matching prefix, else 0."""
         if not self.service_ttl:

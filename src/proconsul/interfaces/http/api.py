@@ -103,6 +103,7 @@ _QUERIES = frozenset({
     "/v1/internal/federation-states", "/v1/internal/federation-states/mesh-gateways",
     "/v1/internal/federation-state/", "/v1/internal/ui/nodes", "/v1/internal/ui/node/",
     "/v1/internal/ui/services", "/v1/internal/ui/gateway-services-nodes/",
+    "/v1/internal/ui/exported-services",
     "/v1/query", "/v1/query/", "/v1/session/info/", "/v1/session/list", "/v1/session/node/",
 })  # fmt: skip
 """Reads whose errors have the X-Consul headers, too. Those of keys and config entries do not."""

@@ -28,7 +28,7 @@ from proconsul.domain.options import (
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import decode_errors
 from proconsul.interfaces.http.json_body import Rows
-from proconsul.interfaces.http.options import meta_filters, query_options, query_source
+from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
@@ -110,6 +110,7 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     request = DCSpecificRequest(
         source=query_source(req, api.config),
         node_meta_filters=meta_filters(req),
+        peer_name=query_peer(req),
         **query_options(req, api.config),
     )
 
@@ -124,7 +125,9 @@ def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/services"""
     count(api, methods.CATALOG_LIST_SERVICES)
     request = DCSpecificRequest(
-        node_meta_filters=meta_filters(req), **query_options(req, api.config)
+        node_meta_filters=meta_filters(req),
+        peer_name=query_peer(req),
+        **query_options(req, api.config),
     )
 
     def render(out: IndexedServices) -> Response:
@@ -178,6 +181,7 @@ def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
         service_name=req.required_rest("Missing service name"),
         source=query_source(req, api.config),
         node_meta_filters=meta_filters(req),
+        peer_name=query_peer(req),
         service_tags=tags,
         tag_filter=tags is not None,
         merge_central_config="merge-central-config" in req.params or msgspec.UNSET,
@@ -190,6 +194,7 @@ def node_request(api: HttpApi, req: ApiRequest) -> NodeSpecificRequest:
     options = query_options(req, api.config)
     return NodeSpecificRequest(
         node=req.required_rest("Missing node name"),
+        peer_name=query_peer(req),
         merge_central_config="merge-central-config" in req.params or msgspec.UNSET,
         **options,
     )

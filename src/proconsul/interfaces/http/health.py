@@ -12,7 +12,7 @@ from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
-from proconsul.interfaces.http.options import meta_filters, query_options, query_source
+from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
@@ -38,6 +38,7 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
         state=req.required_rest("Missing check state"),
         source=query_source(req, api.config),
         node_meta_filters=meta_filters(req),
+        peer_name=query_peer(req),
         **options,
     )
     return _checks(api, req, methods.HEALTH_CHECKS_IN_STATE, request)

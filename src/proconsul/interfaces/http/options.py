@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from proconsul.agent.access import TOKEN_CHARS_MAX
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.errors import AclNotFoundError
@@ -129,6 +131,11 @@ def query_source(req: ApiRequest, config: RuntimeConfig) -> QuerySource:
     )
 
 
+def query_peer(req: ApiRequest) -> str | UnsetType:
+    """Returns the peer, from `?peer`, whose rows are read. The route must be in `WITH_PEERS`."""
+    return req.first("peer") or UNSET
+
+
 def meta_filters(req: ApiRequest) -> dict[str, str] | None:
     """Returns the pairs of `?node-meta=key:value`, which may be repeated."""
     pairs = req.params.get("node-meta")
@@ -163,19 +170,31 @@ WITHOUT_NAMESPACES = frozenset({
     "/v1/status/leader", "/v1/status/peers", "/v1/snapshot",
 })  # fmt: skip
 """Endpoints about agents and datacenters as a whole, which ignore a namespace."""
+WITH_PEERS = frozenset({
+    "/v1/catalog/nodes", "/v1/catalog/services", "/v1/catalog/service/", "/v1/catalog/connect/",
+    "/v1/catalog/node/", "/v1/catalog/node-services/",
+    "/v1/health/node/", "/v1/health/checks/", "/v1/health/state/", "/v1/health/service/",
+    "/v1/health/connect/",
+    "/v1/internal/ui/node/", "/v1/internal/ui/services", "/v1/internal/ui/exported-services",
+})  # fmt: skip
+"""Endpoints that take `?peer`."""
 _PARAMETERS = {
-    "ns": "namespace", "partition": "partition", "ap": "partition", "peer": "peer",
+    "ns": "namespace", "partition": "partition", "ap": "partition",
     "sameness-group": "sameness_group", "sg": "sameness_group",
 }  # fmt: skip
 """Parameters that name a place outside this datacenter, with the fields that mean the same."""
 
 
 def refuse_other_places(req: ApiRequest, pattern: str) -> None:
-    """Raises `HttpError` if a request names a peer, or a namespace or partition other than the default.
+    """Raises `HttpError` if a request names a namespace, a partition or a peer that the route would ignore.
 
-    None of them exists here, so the request would read or write something that the client does not
-    mean. A read of all namespaces or partitions (`*`) reads the only one.
+    The request would otherwise read or write something that the client does not mean. A read of all
+    namespaces or partitions (`*`) reads the only one.
     """
+    if pattern not in WITH_PEERS and any(req.params.get("peer", ())):
+        raise bad_request(
+            f'Bad request: Invalid query parameter: "peer" - {pattern} has no rows of peers: omit it'
+        )
     given = []
     if value := req.request.header(b"x-consul-namespace"):
         given.append(('header: "X-Consul-Namespace"', "namespace", value))

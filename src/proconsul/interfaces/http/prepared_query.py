@@ -93,12 +93,14 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
         request = replace(request, connect=connect)
 
     def render(out: q.PreparedQueryExecuteResponse) -> Response:
-        view = view_for(api.config, out.datacenter)  # the query may have failed over
+        # The query may have failed over.
+        view = view_for(api.config, out.datacenter, is_imported=bool(out.peer_name))
         body = {
             "Service": out.service,
             "Nodes": Rows(out.nodes or (), partial(view, nulls=True)),
             "DNS": {"TTL": out.dns.ttl},
             "Datacenter": out.datacenter,
+            **({"PeerName": out.peer_name} if out.peer_name else {}),
             "Failovers": out.failovers,
             **meta_view(out, consistency_of(request)),
         }

@@ -196,6 +196,7 @@ def routes() -> dict[str, Route]:
         ("/v1/internal/ui/nodes", ROWS, GET, ui.nodes),
         ("/v1/internal/ui/node/", ROWS, GET, ui.node),
         ("/v1/internal/ui/services", ROWS, GET, ui.services),
+        ("/v1/internal/ui/exported-services", ROWS, GET, ui.exported_services),
         ("/v1/internal/ui/gateway-services-nodes/", ROWS, GET, ui.gateway_services),
         ("/v1/internal/ui/catalog-overview", ROWS, GET, ui_mesh.catalog_overview),
         ("/v1/internal/ui/gateway-intentions/", ROWS, GET, ui_mesh.gateway_intentions),

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo
+from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo, ServiceName
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
@@ -25,7 +25,7 @@ from proconsul.domain.options import (
 )
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
-from proconsul.interfaces.http.options import query_options, wait_options
+from proconsul.interfaces.http.options import query_options, query_peer, wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -41,16 +41,20 @@ EXTERNAL_SOURCE = "external-source"
 
 
 async def nodes(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/nodes"""
-    request = DCSpecificRequest(**query_options(req, api.config))
+    """GET /v1/internal/ui/nodes: ours, and then those of all peers."""
+    request = DCSpecificRequest(peer_name="", **query_options(req, api.config))
     out = await query_any_server(api, methods.INTERNAL_NODE_DUMP, request)
-    return api.json(req, Rows(out.dump or (), _node), api.meta(out))
+    return api.json(
+        req, Rows([*(out.dump or ()), *(out.imported_dump or ())], _node), api.meta(out)
+    )
 
 
 async def node(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/node/:node"""
     options = query_options(req, api.config)
-    request = NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
+    request = NodeSpecificRequest(
+        node=req.required_rest("Missing node name"), peer_name=query_peer(req), **options
+    )
     out = await query_any_server(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
@@ -64,11 +68,22 @@ def _node(row: NodeInfo) -> dict[str, Any]:
 
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/services"""
-    request = ServiceDumpRequest(**query_options(req, api.config))
+    """GET /v1/internal/ui/services: those of `?peer`, or ours and those of all peers."""
+    request = ServiceDumpRequest(peer_name=req.first("peer"), **query_options(req, api.config))
     out = await query_any_server(api, methods.INTERNAL_SERVICE_DUMP, request)
-    rows = await run_steps(_summarised(out.nodes or (), {}))
+    rows = await run_steps(_summarised([*(out.nodes or ()), *(out.imported_nodes or ())], {}))
     return api.json(req, rows, api.meta(out))
+
+
+async def exported_services(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/internal/ui/exported-services: the names of our services that `?peer` may call."""
+    request = ServiceDumpRequest(peer_name=query_peer(req), **query_options(req, api.config))
+    out = await query_any_server(api, methods.INTERNAL_EXPORTED_TO_PEER, request)
+
+    def view(row: ServiceName) -> dict[str, Any]:
+        return ServiceSummary().view(row.name) | {"Datacenter": request.datacenter}
+
+    return api.json(req, Rows(out.services or (), view), api.meta(out))
 
 
 async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
@@ -101,11 +116,11 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def _behind_gateway(api: HttpApi, dump: Sequence[ServiceInfo], datacenter: str) -> Steps[Rows]:
-    summaries: dict[str, ServiceSummary] = {}
+    summaries: dict[tuple[str, str], ServiceSummary] = {}
     instances: list[CheckServiceNode] = []
     for row in dump:
         if (behind := row.gateway_service) is not None:
-            summary = summaries.setdefault(behind.service.name, ServiceSummary())
+            summary = summaries.setdefault((behind.service.name, ""), ServiceSummary())
             summary.addresses.update(dict.fromkeys(_addresses(api, behind, datacenter)))
         if row.service is not None and row.node is not None:
             instances.append(
@@ -160,7 +175,7 @@ class ServiceSummary(Struct):
             self.sources[source] = None
         self.states.update(check.status for check in instance.checks or ())
 
-    def view(self, name: str) -> dict[str, Any]:
+    def view(self, name: str, peer: str = "") -> dict[str, Any]:
         view: dict[str, Any] = {"Kind": self.kind} if self.kind else {}
         view |= {
             "Name": name,
@@ -168,6 +183,8 @@ class ServiceSummary(Struct):
             "Nodes": sorted(self.nodes) or None,
             "InstanceCount": len(self.nodes),
         }
+        if peer:
+            view["PeerName"] = peer
         if self.proxied:
             view["ProxyFor"] = list(self.proxied)
         return view | {
@@ -180,13 +197,13 @@ class ServiceSummary(Struct):
 
 
 def _summarised(
-    instances: Sequence[CheckServiceNode], summaries: dict[str, ServiceSummary]
+    instances: Sequence[CheckServiceNode], summaries: dict[tuple[str, str], ServiceSummary]
 ) -> Steps[Rows]:
-    """Adds instances to the summaries, and returns these by name."""
+    """Adds instances to the summaries, and returns these by name and peer."""
     for instance in instances:
-        name = instance.service.service
-        if name not in summaries:
-            summaries[name] = ServiceSummary()
-        summaries[name].add(instance)
+        key = instance.service.service, instance.node.peer_name or ""
+        if key not in summaries:
+            summaries[key] = ServiceSummary()
+        summaries[key].add(instance)
         yield
-    return Rows(sorted(summaries), lambda name: summaries[name].view(name))
+    return Rows(sorted(summaries), lambda key: summaries[key].view(*key))

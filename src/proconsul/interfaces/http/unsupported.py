@@ -20,7 +20,6 @@ _AREAS = enterprise("Network areas")
 _LISTS = {
     "/v1/exported-services": PEERING,
     "/v1/imported-services": PEERING,
-    "/v1/internal/ui/exported-services": PEERING,
     "/v1/namespaces": NAMESPACES,
     "/v1/partitions": PARTITIONS,
     "/v1/operator/area": _AREAS,

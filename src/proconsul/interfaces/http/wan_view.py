@@ -22,9 +22,11 @@ from proconsul.domain.codec.json_view import View, json_view
 _Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode
 
 
-def view_for(config: RuntimeConfig, datacenter: str) -> Callable[..., View]:
+def view_for(
+    config: RuntimeConfig, datacenter: str, *, is_imported: bool = False
+) -> Callable[..., View]:
     """Returns `json_view`, or its translating variant, for the nodes and services of a datacenter."""
-    is_remote = datacenter not in ("", config.datacenter)
+    is_remote = is_imported or datacenter not in ("", config.datacenter)
     return _wan_view if config.translate_wan_addrs and is_remote else json_view
 
 

@@ -52,18 +52,22 @@ def _hashable(value: Any) -> Hashable:
     return value  # type: ignore[no-any-return]
 
 
+def _in_catalog(authorizer: Authorizer, request: Any) -> Authorizer:
+    return authorizer.for_imported() if request.peer_name else authorizer
+
+
 def _may_read_service(authorizer: Authorizer, request: Any) -> bool:
-    return authorizer.service_read(request.service_name)
+    return _in_catalog(authorizer, request).service_read(request.service_name)
 
 
 def _may_read_intentions(authorizer: Authorizer, request: Any) -> bool:
     return all(authorizer.intention_read(entry.name) for entry in request.match.entries or ())
 
 
-_IN_DATACENTER = ("node_meta_filters", "filter")
+_IN_DATACENTER = ("node_meta_filters", "filter", "peer_name")
 _OF_SERVICE = (
     "node_meta_filters", "service_name", "service_tag", "service_tags", "service_address",
-    "tag_filter", "connect", "filter", "ingress", "with_failover", "merge_central_config",
+    "tag_filter", "connect", "filter", "ingress", "with_failover", "merge_central_config", "peer_name",
 )  # fmt: skip
 
 CA_ROOTS = CacheType(
@@ -82,7 +86,7 @@ LIST_SERVICES = CacheType(
     "catalog-list-services",
     methods.CATALOG_LIST_SERVICES,
     _IN_DATACENTER,
-    may_read=lambda authorizer, _request: authorizer.service_read_any(),
+    may_read=lambda authorizer, request: _in_catalog(authorizer, request).service_read_any(),
 )
 CATALOG_SERVICES = CacheType(
     "catalog-services", methods.CATALOG_SERVICE_NODES, _OF_SERVICE, may_read=_may_read_service
@@ -93,8 +97,8 @@ HEALTH_SERVICES = CacheType(
 NODE_SERVICES = CacheType(
     "node-services",
     methods.CATALOG_NODE_SERVICES,
-    ("node", "filter"),
-    may_read=lambda authorizer, request: authorizer.node_read(request.node),
+    ("node", "filter", "peer_name"),
+    may_read=lambda authorizer, request: _in_catalog(authorizer, request).node_read(request.node),
 )
 DISCOVERY_CHAIN = CacheType(
     "compiled-discovery-chain",

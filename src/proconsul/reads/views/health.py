@@ -38,7 +38,7 @@ BYTES_MAX = 64 << 20
 """The encoded size of all rows. They need about three times as much memory."""
 DATACENTERS_MAX = 64
 KEY_CHARS_MAX = 200
-"""The limit for the datacenter, the service and the token together."""
+"""The limit for the datacenter, the service, the token and the peer together."""
 SWEEP_S, IDLE_S, SHORT_IDLE_S = 10.0, 1200.0, 60.0
 """An unread view expires after `IDLE_S`. The short time applies if it is empty, or capacity is scarce."""
 SNAPSHOT_S, WATCH_SNAPSHOT_S = 1.0, 5.0
@@ -188,12 +188,15 @@ class HealthViews:
         if not _is_eligible(request):
             return None
         datacenter = request.datacenter or self._datacenter
-        key = ViewKey(request.service_name, request.connect, request.token)
+        key = ViewKey(request.service_name, request.connect, request.token, request.peer_name or "")
         channel = self._channels.get(datacenter)
         if channel is not None and (view := channel.views.get(key)) is not None:
             view.idle_s = 0.0
             return channel, view
-        if len(datacenter + key.service + key.token) > KEY_CHARS_MAX or self.count >= VIEWS_MAX:
+        if (
+            len(datacenter + key.service + key.token + key.peer) > KEY_CHARS_MAX
+            or self.count >= VIEWS_MAX
+        ):
             return None
         channel = channel or self._open(datacenter)
         return None if channel is None or channel.is_refused else (channel, channel.add(key))
@@ -226,14 +229,13 @@ class HealthViews:
 
 
 def _is_eligible(request: ServiceSpecificRequest) -> bool:
-    """Returns False if the request needs the leader, or more than the instances of a local service."""
+    """Returns False if the request needs the leader, or more than the instances of a service."""
     may_lag = not request.with_failover if request.min_query_index else request.allow_stale
     return may_lag and not (
         request.require_consistent
         or request.ingress
         or request.source.node
         or request.merge_central_config
-        or request.peer_name
     )
 
 

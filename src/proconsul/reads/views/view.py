@@ -21,6 +21,7 @@ class ViewKey(NamedTuple):
     service: str
     connect: bool
     token: str
+    peer: str = ""
 
 
 class _Instance(NamedTuple):
@@ -63,7 +64,10 @@ class View:
     def request(self) -> Steps[ViewRequest]:
         """Returns the request that subscribes to this view, or resumes it."""
         encoded = yield from map_rows(self.rows or (), encode)
-        return ViewRequest(self.id, *self.key, digest_of(encoded) if encoded else "")
+        (service, connect, token, peer), digest = self.key, digest_of(encoded) if encoded else ""
+        if peer:
+            return ViewRequest(self.id, "", connect, token, digest, (peer, service))
+        return ViewRequest(self.id, service, connect, token, digest)
 
     def apply(self, event: ViewEvent) -> Steps[None]:
         """Applies a snapshot or a delta. Readers see all of it or nothing. Raises `WireError`."""

@@ -38,9 +38,9 @@ def subject_of(request: subscribe_pb2.SubscribeRequest) -> Subject | None:
     """Returns what a request subscribes to, or None for an empty topic. Raises `GrpcError`."""
     named = request.named_subject if request.named_subject.ByteSize() else request
     topic, name, is_wildcard = request.topic, named.key, request.wildcard_subject
-    if named.peer or {named.namespace, named.partition} - {"", "default"}:
+    if {named.namespace, named.partition} - {"", "default"}:
         raise GrpcError(
-            Status.UNIMPLEMENTED, "proconsul has no peers, namespaces or partitions: omit them"
+            Status.UNIMPLEMENTED, "proconsul has no namespaces or partitions: omit them"
         )
     if not name and not is_wildcard:
         raise GrpcError(
@@ -52,8 +52,12 @@ def subject_of(request: subscribe_pb2.SubscribeRequest) -> Subject | None:
     elif subject.is_health if is_wildcard else subject.topic is Topic.SERVICE_LIST:
         needed = "NamedSubject" if is_wildcard else "WildcardSubject"
         raise GrpcError(Status.INVALID_ARGUMENT, f"topic {topic} requires {needed}")
+    elif named.peer and not subject.is_health:
+        raise GrpcError(
+            Status.INVALID_ARGUMENT, f"topic {topic} has no rows of peers: omit the peer"
+        )
     elif not is_wildcard:
-        subject = subject._replace(name=name)
+        subject = subject._replace(name=name, peer=named.peer)
     return subject
 
 

@@ -153,7 +153,7 @@ class GrpcServices:
     async def _rpc(self, call: GrpcCall, method: Method, request: Any) -> Any:
         """Makes an RPC as if the peer had sent it, so that it counts towards the peer's limits."""
         parts = await self._dispatch(method.name, encode(request), call.peer)
-        return await decode_response(method, b"".join(parts))
+        return await decode_response(method, b"".join(parts), request)
 
 
 def _index_after(previous: int, event: Event) -> int:

@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import AsyncGenerator, Hashable
 from typing import Any
 
+from msgspec import UNSET
+
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
@@ -75,7 +77,8 @@ async def _query(call: RpcCaller, subject: Subject, **options: Any) -> tuple[int
     response: Any
     if subject.is_health:
         options.update(service_name=subject.name, connect=subject.topic is Topic.CONNECT)
-        response = await call(methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(**options))
+        request = ServiceSpecificRequest(**options, peer_name=subject.peer or UNSET)
+        response = await call(methods.HEALTH_SERVICE_NODES, request)
         rows = response.nodes
     elif subject.topic is Topic.SERVICE_LIST:
         response = await call(methods.CATALOG_SERVICE_LIST, DCSpecificRequest(**options))

@@ -1,4 +1,4 @@
-"""Executes prepared queries: here, and if there are no instances, in other datacenters.
+"""Executes prepared queries: here, and if there are no instances, in other datacenters or at peers.
 
 `selection` decides which instances a query selects, and in which order.
 """
@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
@@ -19,7 +20,7 @@ from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected
@@ -71,6 +72,11 @@ class Execution:
         self, request: q.PreparedQueryExecuteRemoteRequest, _call: Call
     ) -> q.PreparedQueryExecuteResponse:
         await self._consistent(request)
+        return await self._limited(request)
+
+    async def _limited(
+        self, request: q.PreparedQueryExecuteRemoteRequest
+    ) -> q.PreparedQueryExecuteResponse:
         response = await self._here(request.query, request.connect, request.token)
         if request.limit > 0:
             response = replace(response, nodes=(response.nodes or [])[: request.limit])
@@ -79,14 +85,17 @@ class Execution:
     async def _here(
         self, query: q.PreparedQuery, connect: bool, token: str
     ) -> q.PreparedQueryExecuteResponse:
-        """Returns the instances of this datacenter in random order.
+        """Returns the instances of this datacenter, or those imported from the query's peer, in random order.
 
         If the query has a token of its own, its permissions apply, and the caller's `token` need not exist.
         """
         context, secret = self._context, query.token or token
         authorizer = self._tokens.known(secret) or await self._tokens.resolve(secret)
         is_verified = secret == token or self._tokens.peek(token)[1] is not None
-        acl = AclFilter(authorizer, token if is_verified else "")
+        peer = query.service.peer
+        acl = AclFilter(
+            authorizer.for_imported() if peer else authorizer, token if is_verified else ""
+        )
         rows = await run_steps(selected(context.store, query, acl.sees_instances, connect=connect))
         rows = await run_steps(acl.instances(rows))
         context.rng.shuffle(rows)
@@ -95,7 +104,8 @@ class Execution:
             nodes=q.InAnyOrder(rows),
             dns=query.dns,
             is_filtered=acl.is_filtered,
-            datacenter=context.datacenter,
+            datacenter="" if peer else context.datacenter,
+            peer_name=peer or UNSET,
         )
         return with_meta(context, response)
 
@@ -109,7 +119,7 @@ class Execution:
         source = request.source
         datacenter = source.datacenter or request.agent.datacenter
         node = self._near(source.node or query.service.near, source, request.agent)
-        if not node or datacenter != self._context.datacenter:
+        if not node or datacenter != self._context.datacenter or query.service.peer:
             return rows
         rows = nearest_first(self._context.store, node, rows, lambda row: row.node.node)
         return node_first(node, rows)
@@ -134,36 +144,42 @@ class Execution:
         query: q.PreparedQuery,
         response: q.PreparedQueryExecuteResponse,
     ) -> q.PreparedQueryExecuteResponse:
-        """Asks the datacenters that the query allows, until one has instances."""
-        failovers = 0
-        for datacenter in self._others(query.service.failover):
+        """Asks the datacenters and peers that the query allows, until one has instances."""
+        failovers, service = 0, query.service
+        nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
+        for target in service.failover.among(nearest):
             failovers += 1
             remote = q.PreparedQueryExecuteRemoteRequest(
-                datacenter=datacenter,
-                query=query,
+                datacenter=target.datacenter,
+                query=replace(query, service=replace(service, peer=target.peer)),
                 limit=request.limit,
                 connect=request.connect,
                 **request.options(),
             )
             try:
-                response = await self._context.call_datacenter(
-                    methods.PREPARED_QUERY_EXECUTE_REMOTE, datacenter, remote
-                )
+                response = await self._execute_at(remote)
             except (ProconsulError, TimeoutError) as error:
-                what = f"{query.service.service} {datacenter}"
-                again = not self._failures.should_log(what, asyncio.get_running_loop().time())
-                log.log(
-                    logging.DEBUG if again else logging.WARNING,
-                    "Failed querying for service in datacenter: service=%s datacenter=%s error=%s",
-                    query.service.service,
-                    datacenter,
-                    error,
-                )
+                self._log_failure(service.service, target, error)
                 continue
             if response.nodes:
                 break
         return replace(response, failovers=failovers)
 
-    def _others(self, failover: q.QueryDatacenterOptions) -> Sequence[str]:
-        nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
-        return failover.among(nearest)
+    async def _execute_at(
+        self, remote: q.PreparedQueryExecuteRemoteRequest
+    ) -> q.PreparedQueryExecuteResponse:
+        """A peer's instances are in this datacenter's state, so they need no call."""
+        if remote.query.service.peer:
+            await checkpoint()  # a query may have a thousand targets
+            return await self._limited(remote)
+        method = methods.PREPARED_QUERY_EXECUTE_REMOTE
+        return await self._context.call_datacenter(method, remote.datacenter, remote)
+
+    def _log_failure(self, service: str, target: q.QueryFailoverTarget, error: Exception) -> None:
+        place = target.peer or target.datacenter
+        is_new = self._failures.should_log(f"{service} {place}", asyncio.get_running_loop().time())
+        log.log(
+            logging.WARNING if is_new else logging.DEBUG,
+            "Failed querying for service in datacenter: service=%s datacenter=%s error=%s",
+            service, place, error,
+        )  # fmt: skip

@@ -21,9 +21,8 @@ def selected(
 ) -> Steps[list[CheckServiceNode]]:
     """Returns the healthy instances of `readable` services that the query selects, in the catalog's order."""
     wanted = query.service
-    if wanted.peer:
-        return []
-    found = yield from store.catalog.check_service_nodes(
+    catalog = store.catalog_of(wanted.peer or "")
+    found = yield from catalog.check_service_nodes(
         wanted.service, connect=wanted.connect or connect, readable=readable
     )
     if not found.value:
@@ -31,7 +30,7 @@ def selected(
     selector = Selector(wanted)
     rows = yield from filter_rows(found.value, selector.selects)
     if (wanted.connect or connect) and any(map(is_terminating, rows)):
-        behind = yield from store.catalog.check_service_nodes(wanted.service)
+        behind = yield from catalog.check_service_nodes(wanted.service)
         return selector.without_failing_gateways(rows, behind.value or [])
     return rows
 

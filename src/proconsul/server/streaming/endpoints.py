@@ -151,7 +151,8 @@ class _Channel:
             if not digest or self._resumed % RESUMED_PER_READ == 0:
                 self._admit()
             self._resumed += bool(digest)
-        subject = Subject(Topic.CONNECT if view.connect else Topic.HEALTH, view.service)
+        peer, name = view.imported or ("", view.service)
+        subject = Subject(Topic.CONNECT if view.connect else Topic.HEALTH, name, peer=peer)
         subscription = await self._publisher.subscribe(subject, view.token)
         if self.views.get(view.id) is not view:
             subscription.close()
@@ -222,7 +223,7 @@ class Channels:
 
     def _change(self, channel: _Channel, request: s.ChannelRequest) -> None:
         before, added = len(channel.views), request.subscribe or ()
-        if any(len(view.service + view.token + view.digest) > VIEW_CHARS_MAX for view in added):
+        if any(view.chars > VIEW_CHARS_MAX for view in added):
             raise DomainError(f"a subscription may have at most {VIEW_CHARS_MAX} characters")
         if before + len(added) > 2 * s.VIEWS_MAX or (
             added and not _has_share(self._views, channel.host, len(added))

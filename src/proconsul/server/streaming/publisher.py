@@ -250,14 +250,14 @@ class EventPublisher:
         """
         if subject.is_health and not subject.name:
             raise DomainError("Must provide service name")
-        if max(len(subject.name), len(token)) > NAME_CHARS_MAX:
+        if max(len(subject.name), len(subject.peer), len(token)) > NAME_CHARS_MAX:
             raise DomainError(f"a name or token may have at most {NAME_CHARS_MAX} characters")
         if not self._has_caught_up():
             raise NoLeaderError
         authorizer = await self._resolve(token)
         if self.count >= SUBSCRIPTIONS_MAX:
             raise BusyError
-        key = subject._replace(name=go_lower(subject.name))
+        key = subject._replace(name=go_lower(subject.name), peer=go_lower(subject.peer))
         if (feed := self._feeds.get(key)) is None:
             feed = self._feeds[key] = _Feed(self._store, key)
         subscription = Subscription(self, feed, subject, token, authorizer)

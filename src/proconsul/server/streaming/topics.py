@@ -35,6 +35,8 @@ class Subject(NamedTuple):
     topic: Topic
     name: str = ""
     kind: str = ""
+    peer: str = ""
+    """For the topics of health: the peer from which the service is imported."""
 
     @property
     def is_health(self) -> bool:
@@ -47,7 +49,7 @@ class Subject(NamedTuple):
         """
         rows: list[Any]
         if self.is_health:
-            index, rows, watch = yield from store.catalog.check_service_nodes(
+            index, rows, watch = yield from store.catalog_of(self.peer).check_service_nodes(
                 self.name, connect=self.topic is Topic.CONNECT
             )
             pairs = yield from map_rows(rows, lambda row: ((row.node.node, row.service.id), row))
@@ -64,6 +66,7 @@ class Subject(NamedTuple):
 
     def visibility(self, authorizer: Authorizer) -> Callable[[Any], bool]:
         """Returns the ACL check for one row."""
+        authorizer = self._permissions(authorizer)
         if self.topic is Topic.SERVICE_LIST:
             return authorizer.service_read
         if self.topic is Topic.CONFIG_ENTRIES:
@@ -76,4 +79,7 @@ class Subject(NamedTuple):
 
     def hides_index(self, authorizer: Authorizer) -> bool:
         """Returns True if the index would reveal that a hidden service exists, and when it changes."""
-        return self.is_health and not readable_services(authorizer)(self.name)
+        return self.is_health and not readable_services(self._permissions(authorizer))(self.name)
+
+    def _permissions(self, authorizer: Authorizer) -> Authorizer:
+        return authorizer.for_imported() if self.peer else authorizer

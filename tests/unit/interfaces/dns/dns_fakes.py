@@ -92,6 +92,8 @@ class FakeAgent:
             raise self.error
         stale = {"last_contact_ns": self.last_contact_ns if request.allow_stale else 0}
         rows = [row for rows in self.services.values() for row in rows]
+        if getattr(request, "peer_name", None):
+            return method.response()
         match method:
             case methods.HEALTH_SERVICE_NODES:
                 found = self.services.get(request.service_name)

@@ -207,7 +207,7 @@ async def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "target", ["/v1/kv/a?partition=x", "/v1/kv/a?ap=x", "/v1/health/service/web?peer=x"]
+    "target", ["/v1/kv/a?partition=x", "/v1/kv/a?ap=x", "/v1/health/ingress/web?peer=x"]
 )
 def test_a_partition_or_peer_is_refused_since_the_response_would_be_of_this_datacenter(
     target: str,

@@ -216,17 +216,16 @@ def test_a_token_is_shown_with_what_it_links() -> None:
 
 
 @pytest.mark.parametrize(
-    ("target", "status"),
-    [({"Peer": "", "Datacenter": "dc2"}, 200), ({"Peer": "east", "Datacenter": ""}, 400)],
+    "target", [{"Peer": "", "Datacenter": "dc2"}, {"Peer": "east", "Datacenter": ""}]
 )
-async def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status: int) -> None:
+async def test_a_query_fails_over_to_datacenters_and_peers(target: Any) -> None:
     api, agent = make()
     agent.responses[methods.PREPARED_QUERY_APPLY] = "i"
     failover = {"NearestN": 0, "Datacenters": None, "Targets": [target]}
     body = json.dumps({"Name": "q", "Service": {"Service": "web", "Failover": failover}})
-    assert (await send_request(api, "POST", "/v1/query", body)).status == status
-    if status == 200:
-        assert agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"]) == ["dc2"]
+    assert (await send_request(api, "POST", "/v1/query", body)).status == 200
+    [found] = agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"])
+    assert {"Peer": found.peer or "", "Datacenter": found.datacenter} == target
 
 
 async def test_leadership_is_handed_over() -> None:
@@ -241,6 +240,6 @@ def test_no_response_reveals_that_something_was_hidden() -> None:
     assert b"X-Consul-Results-Filtered" not in get(make()[0], "/v1/kv/?recurse").head
 
 
-@pytest.mark.parametrize("name", ["partition", "peer", "sameness-group"])
+@pytest.mark.parametrize("name", ["partition", "sameness-group"])
 def test_places_that_do_not_exist_are_refused(name: str) -> None:
     assert get(make()[0], f"/v1/health/service/web?{name}=x").status == 400

@@ -312,7 +312,7 @@ async def test_nothing_is_cached_for_tokens_that_may_not_read_it() -> None:
 
 def test_no_kind_of_response_is_refreshed_for_a_token_without_permissions() -> None:
     match = SimpleNamespace(entries=[SimpleNamespace(name="web")])
-    request = SimpleNamespace(service_name="web", name="web", node="n1", match=match)
+    request = SimpleNamespace(service_name="web", name="web", node="n1", match=match, peer_name="")
     kinds = [kind for kind in vars(cache_types).values() if isinstance(kind, cache_types.CacheType)]
     nothing = Authorizer(NO_RULES, default_allow=False)
     everything = Authorizer(NO_RULES, default_allow=True)

@@ -25,7 +25,10 @@ export function nodes() {
   const feed = watch("internal/ui/nodes", { dc });
   return [
     heading("Nodes", "The machines of a datacenter, and their checks.", datacenterPicker()),
-    answered(feed, RIGHTS, (all) => (all.length ? nodeList(all, dc) : empty("nodes", "No agent has joined.", RIGHTS))),
+    answered(feed, RIGHTS, (all) => {
+      const ours = all.filter((row) => !("PeerName" in row));
+      return ours.length ? nodeList(ours, dc) : empty("nodes", "No agent has joined.", RIGHTS);
+    }),
   ];
 }
 
