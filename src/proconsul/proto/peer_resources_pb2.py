@@ -22,17 +22,46 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proconsul.proto import catalog_pb2 as proconsul_dot_proto_dot_catalog__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$proconsul/proto/peer_resources.proto\x12\x18proconsul.peer_resources\"$\n\x0f\x45xportedService\x12\x11\n\tinstances\x18\x01 \x03(\x0c\"\x16\n\x05Names\x12\r\n\x05names\x18\x01 \x03(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$proconsul/proto/peer_resources.proto\x12\x18proconsul.peer_resources\x1a\x1dproconsul/proto/catalog.proto\"\x16\n\x05Names\x12\r\n\x05names\x18\x01 \x03(\t\"$\n\x0f\x45xportedService\x12\x11\n\tinstances\x18\x01 \x03(\x0c\"\x9d\x01\n\x08Instance\x12,\n\x04node\x18\x01 \x01(\x0b\x32\x1e.proconsul.peer_resources.Node\x12\x32\n\x07service\x18\x02 \x01(\x0b\x32!.proconsul.peer_resources.Service\x12/\n\x06\x63hecks\x18\x03 \x03(\x0b\x32\x1f.proconsul.peer_resources.Check\"\xe4\x02\n\x04Node\x12\x0e\n\x02id\x18\x01 \x01(\tR\x02ID\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x12\n\ndatacenter\x18\x04 \x01(\t\x12M\n\x10tagged_addresses\x18\x05 \x03(\x0b\x32\x33.proconsul.peer_resources.Node.TaggedAddressesEntry\x12\x36\n\x04meta\x18\x06 \x03(\x0b\x32(.proconsul.peer_resources.Node.MetaEntry\x12-\n\x08locality\x18\n \x01(\x0b\x32\x1b.proconsul.catalog.Locality\x1a\x36\n\x14TaggedAddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xdf\x05\n\x07Service\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0e\n\x02id\x18\x02 \x01(\tR\x02ID\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0c\n\x04tags\x18\x04 \x03(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x39\n\x04meta\x18\x06 \x03(\x0b\x32+.proconsul.peer_resources.Service.MetaEntry\x12\x0c\n\x04port\x18\x07 \x01(\x03\x12+\n\x07weights\x18\x08 \x01(\x0b\x32\x1a.proconsul.catalog.Weights\x12\x36\n\x05proxy\x18\x0b \x01(\x0b\x32\'.proconsul.peer_resources.Service.Proxy\x12:\n\x07\x63onnect\x18\x0c \x01(\x0b\x32).proconsul.peer_resources.Service.Connect\x12P\n\x10tagged_addresses\x18\x0f \x03(\x0b\x32\x36.proconsul.peer_resources.Service.TaggedAddressesEntry\x12-\n\x08locality\x18\x13 \x01(\x0b\x32\x1b.proconsul.catalog.Locality\x1a_\n\x05Proxy\x12 \n\x18\x64\x65stination_service_name\x18\x01 \x01(\t\x12\x34\n\x16\x64\x65stination_service_id\x18\x02 \x01(\tR\x14\x44\x65stinationServiceID\x1a\x39\n\x07\x43onnect\x12.\n\tpeer_meta\x18\x04 \x01(\x0b\x32\x1b.proconsul.catalog.PeerMeta\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1aR\n\x14TaggedAddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12)\n\x05value\x18\x02 \x01(\x0b\x32\x1a.proconsul.catalog.Address:\x02\x38\x01\"\x83\x01\n\x05\x43heck\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x19\n\x08\x63heck_id\x18\x02 \x01(\tR\x07\x43heckID\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06status\x18\x04 \x01(\t\x12\x1d\n\nservice_id\x18\x07 \x01(\tR\tServiceID\x12\x14\n\x0cservice_name\x18\x08 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proconsul.proto.peer_resources_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_EXPORTEDSERVICE']._serialized_start=66
-  _globals['_EXPORTEDSERVICE']._serialized_end=102
-  _globals['_NAMES']._serialized_start=104
-  _globals['_NAMES']._serialized_end=126
+  _globals['_NODE_TAGGEDADDRESSESENTRY']._loaded_options = None
+  _globals['_NODE_TAGGEDADDRESSESENTRY']._serialized_options = b'8\001'
+  _globals['_NODE_METAENTRY']._loaded_options = None
+  _globals['_NODE_METAENTRY']._serialized_options = b'8\001'
+  _globals['_SERVICE_METAENTRY']._loaded_options = None
+  _globals['_SERVICE_METAENTRY']._serialized_options = b'8\001'
+  _globals['_SERVICE_TAGGEDADDRESSESENTRY']._loaded_options = None
+  _globals['_SERVICE_TAGGEDADDRESSESENTRY']._serialized_options = b'8\001'
+  _globals['_NAMES']._serialized_start=97
+  _globals['_NAMES']._serialized_end=119
+  _globals['_EXPORTEDSERVICE']._serialized_start=121
+  _globals['_EXPORTEDSERVICE']._serialized_end=157
+  _globals['_INSTANCE']._serialized_start=160
+  _globals['_INSTANCE']._serialized_end=317
+  _globals['_NODE']._serialized_start=320
+  _globals['_NODE']._serialized_end=676
+  _globals['_NODE_TAGGEDADDRESSESENTRY']._serialized_start=577
+  _globals['_NODE_TAGGEDADDRESSESENTRY']._serialized_end=631
+  _globals['_NODE_METAENTRY']._serialized_start=633
+  _globals['_NODE_METAENTRY']._serialized_end=676
+  _globals['_SERVICE']._serialized_start=679
+  _globals['_SERVICE']._serialized_end=1414
+  _globals['_SERVICE_PROXY']._serialized_start=1131
+  _globals['_SERVICE_PROXY']._serialized_end=1226
+  _globals['_SERVICE_CONNECT']._serialized_start=1228
+  _globals['_SERVICE_CONNECT']._serialized_end=1285
+  _globals['_SERVICE_METAENTRY']._serialized_start=633
+  _globals['_SERVICE_METAENTRY']._serialized_end=676
+  _globals['_SERVICE_TAGGEDADDRESSESENTRY']._serialized_start=1332
+  _globals['_SERVICE_TAGGEDADDRESSESENTRY']._serialized_end=1414
+  _globals['_CHECK']._serialized_start=1417
+  _globals['_CHECK']._serialized_end=1548
 # @@protoc_insertion_point(module_scope)

@@ -34,7 +34,7 @@ from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
-from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
+from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
 from proconsul.server.membership import MembershipTracker
 from proconsul.server.replication.source import Primary
 from proconsul.server.stall import STALL_S
@@ -231,10 +231,13 @@ class ServerContext:
         """Returns once all earlier entries of the log are applied. Raises Raft's errors."""
         await self._raft.barrier(self._clock() + APPLY_S)
 
-    async def apply(self, type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
+    async def apply(
+        self, type_: MessageType, request: Any, *, may_ignore: bool = False, peer: str = ""
+    ) -> Any:
         """Commits a command. Returns the result of the state machine, or raises it if it is an error.
 
-        With `may_ignore`, servers that do not know this type of command skip it.
+        With `may_ignore`, servers that do not know this type of command skip it. Only the importer of a
+        `peer` names it, and can then write that peer's catalog instead of ours.
         """
         needs = self.replicas.check_command(type_, request)
         request = without_guarded_fields(request, needs or Capability.NONE)
@@ -248,13 +251,15 @@ class ServerContext:
                 f"{COMMAND_BYTES_MAX} bytes"
             )
         try:
-            check_command(type_, data[1:])
+            check_command(type_, data[1:], peer)
         except WireError as error:
             raise StateError(f"invalid request, nothing was written: {error}") from error
         if needs:
             data = encode_guard(needs, data)
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None
+        if peer:
+            rows = rows_of_peer(peer)
         if type_ in ADDRESS_COMMANDS and self.store.tables.rules.allocates_virtual_ips:
             write = self._freed.propose(type_, request, data)
         else:

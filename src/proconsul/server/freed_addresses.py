@@ -18,7 +18,7 @@ from proconsul.domain.mesh.config_entries.kinds import DELETE, DELETE_CAS, Confi
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.state.store import Store
 from proconsul.state.tables import entry_key
-from proconsul.state.virtual_ips import find, holds_address
+from proconsul.state.virtual_ips import holds_address
 from proconsul.util.gocase import go_lower
 
 PLACEHOLDER = "proconsul-virtual-ip-reservation"
@@ -50,28 +50,31 @@ class FreedAddresses:
 
     def _takes_freed_address(self, type_: MessageType, request: Any) -> bool:
         t = self._store.tables
-        owner = t.former_owners.get(False, "")
-        is_freed = False in t.free_virtual_ips and not owner.startswith(PLACEHOLDER)
+        owner = t.former_owners.get(False, ("", ""))
+        is_placeholder = not owner[0] and owner[1].startswith(PLACEHOLDER)
+        is_freed = False in t.free_virtual_ips and not is_placeholder
         if not (is_freed or self._deletions):
             return False
-        names = filter(None, self._needing_addresses(type_, request))
-        new = {go_lower(name) for name in names if find(t, name) is None}
+        needing = self._needing_addresses(type_, request)
+        new = {(go_lower(peer), go_lower(name)) for peer, name in needing if name}
+        new = {key for key in new if key not in t.virtual_ips}
         return bool(new if self._deletions else new - {owner})
 
-    def _needing_addresses(self, type_: MessageType, request: Any) -> Iterator[str]:
+    def _needing_addresses(self, type_: MessageType, request: Any) -> Iterator[tuple[str, str]]:
+        """Yields the peer and the name of each service that must have an address after the command."""
         services: list[c.NodeService] = []
         if type_ in _ENTRIES and request.op not in (DELETE, DELETE_CAS):
-            yield from _names_in(request.entry)
+            yield from (("", name) for name in _names_in(request.entry))
         elif type_ is MessageType.REGISTER and request.service:
             services = [request.service]
         elif type_ is MessageType.TXN:
             services = [op.service.service for op in request.ops or () if op.service]
         for service in services:
-            yield c.mesh_name(service)
+            yield service.peer_name or "", c.mesh_name(service)
             if entry := self._store.tables.config_entries.get(
                 entry_key(service.kind, service.service)
             ):
-                yield from _names_in(entry)
+                yield from (("", name) for name in _names_in(entry))
 
 
 def _names_in(entry: ConfigEntry) -> list[str]:

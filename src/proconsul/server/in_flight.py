@@ -138,7 +138,19 @@ def rows_of(
         return frozenset((("intention", uuid_key(request.intention.id)),))
     if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
         return frozenset((("config entry", request.entry.kind, go_lower(request.entry.name)),))
+    if type_ is MessageType.PEERING_WRITE:
+        return rows_of_peer(request.peering.name)
+    if type_ is MessageType.PEERING_DELETE:
+        return rows_of_peer(request.name)
+    if type_ is MessageType.PEERING_TERMINATE:
+        peering = store.peerings.with_id(request.id).value
+        return rows_of_peer(peering.name) if peering else _NO_ROWS
     return _NO_ROWS
+
+
+def rows_of_peer(peer: str) -> frozenset[Hashable]:
+    """A peering and its imports count as one row. So a peer never delays a write to our own catalog."""
+    return frozenset((("peering", go_lower(peer)),))
 
 
 def _transacted(request: TxnRequest, store: Store, *, authorizing: bool) -> Iterator[Hashable]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from proconsul.domain.catalog.types import CONSUL_SERVICE, TYPICAL
@@ -17,7 +17,17 @@ from proconsul.domain.peering.types import TrustBundle
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.gateways import effective_links
 from proconsul.state.peerings import PeeringQueries
-from proconsul.state.tables import CONFIG_ENTRIES, GATEWAY_SERVICES, SERVICES, Tables
+from proconsul.state.tables import (
+    CA_CONFIG,
+    CA_ROOTS,
+    CHECKS,
+    CONFIG_ENTRIES,
+    GATEWAY_SERVICES,
+    NODES,
+    PEERINGS,
+    SERVICES,
+    Tables,
+)
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
@@ -62,8 +72,15 @@ class ExportQueries:
         self._tables, self._watches = tables, watches
         self._entries, self._peerings = entries, peerings
 
-    def to_peer(self, peer: str, datacenter: str) -> Steps[QueryResult[Exports]]:
-        """Returns the exports to a peer. `datacenter` is our own."""
+    def watch(self) -> Watch:
+        """Returns a watch for everything that a stream may have to send to a peer."""
+        keys = (NODES, SERVICES, CHECKS, GATEWAY_SERVICES, CONFIG_ENTRIES, CA_ROOTS, CA_CONFIG)
+        return Watch(self._watches, (*keys, PEERINGS))
+
+    def to_peer(
+        self, peer: str, datacenter: str, only: Collection[str] | None = None
+    ) -> Steps[QueryResult[Exports]]:
+        """Returns the exports to a peer: all, or `only` these names in lower case. `datacenter` is ours."""
         index, peering, watch = self._peerings.get(peer)
         entries_index, entry, entries_watch = self._entry()
         index, watch = max(index, entries_index), watch.merged(entries_watch)
@@ -77,7 +94,10 @@ class ExportQueries:
         services = names - {c.WILDCARD}
         routed = {row.name for key, row in t.config_entries.items() if key[0] in _CHAIN_KINDS}
         if c.WILDCARD in names:
-            services |= set(_typical_services(t)) - {CONSUL_SERVICE}
+            services |= set(_typical_services(t, t.service_names if only is None else only))
+        if only is not None:
+            services = {name for name in services if go_lower(name) in only}
+            routed = {name for name in routed if go_lower(name) in only}
         chains = {}
         for name in sorted(services | routed if c.WILDCARD in names else services):
             is_callable = name in routed or _is_in_mesh(t, name)
@@ -120,9 +140,9 @@ class ExportQueries:
         return ExportedChain(graph.protocol, tuple(sorted(targets)))
 
 
-def _typical_services(t: Tables) -> Iterator[str]:
-    for instances in t.service_names.values():
-        rows = (t.services[node][key] for node, key in instances)
+def _typical_services(t: Tables, names: Iterable[str]) -> Iterator[str]:
+    for lower in filter(CONSUL_SERVICE.__ne__, names):
+        rows = (t.services[node][key] for node, key in t.service_names.get(lower, ()))
         if name := next((row.service for row in rows if row.kind == TYPICAL), ""):
             yield name
 

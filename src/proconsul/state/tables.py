@@ -151,8 +151,8 @@ class Tables:
         """By peer and service, in lower case. Our own services have no peer."""
         self.free_virtual_ips: dict[bool, FreeVirtualIP] = {}
         """By `is_counter`. Consul's table also has these two keys only, so it keeps one free address."""
-        self.former_owners: dict[bool, str] = {}
-        """The service that had the free address. Snapshots lack it, so no command may depend on it."""
+        self.former_owners: dict[bool, tuple[str, str]] = {}
+        """The peer and the service that had the free address. Snapshots lack it, so no command uses it."""
         self.rows: dict[int, dict[str, Any]] = {}
         """By the type of their records in snapshots, and by key: the rows of `state.table`."""
         self.names: dict[int, dict[str, str]] = {}

@@ -63,18 +63,27 @@ def release(
     row = t.virtual_ips.get((go_lower(peer), key))
     if row is None or not t.rules.allocates_virtual_ips or key in names:
         return
-    if any((kind, key) in t.config_entries for kind in _KINDS):
-        return
-    links = (t.gateway_services[at] for at in t.gateway_names.get(key, ()))
-    if t.has_flag(v.ENABLED_FOR_GATEWAYS) and any(
-        link.gateway_kind == c.TERMINATING_GATEWAY and link.gateway.name != former_gateway
-        for link in links
-    ):
+    if is_held(t, key, former_gateway):
         return
     tx.remove(t.virtual_ips, _key(row.service))
     tx.put(t.free_virtual_ips, False, v.FreeVirtualIP(row.raw_ip))
-    tx.put(t.former_owners, False, "" if peer else key)
+    tx.put(t.former_owners, False, _key(row.service))
     _changed(tx, row, tx.index)
+
+
+def is_held(t: Tables, key: str, former_gateway: str | None = None) -> bool:
+    """Returns True if an entry or a terminating gateway keeps the address of a name in lower case.
+
+    As in Consul, they also keep that of a peer's service with this name.
+    """
+    links = (t.gateway_services[at] for at in t.gateway_names.get(key, ()))
+    return any((kind, key) in t.config_entries for kind in _KINDS) or (
+        t.has_flag(v.ENABLED_FOR_GATEWAYS)
+        and any(
+            link.gateway_kind == c.TERMINATING_GATEWAY and link.gateway.name != former_gateway
+            for link in links
+        )
+    )
 
 
 def holds_address(entry: c.ConfigEntry) -> bool:

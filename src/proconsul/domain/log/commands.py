@@ -47,7 +47,6 @@ from proconsul.domain.peering import types as peering
 from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
 from proconsul.util.errors import WireError
-from proconsul.util.unsupported import PEERING
 
 _FLOAT32_MAX = 3.4e38
 
@@ -106,8 +105,11 @@ def decode_command(type_: int, body: bytes) -> Any:
     return decode(body, COMMAND_TYPES[type_])
 
 
-def check_command(type_: MessageType, body: bytes) -> None:
-    """Raises `WireError`, which names the field, if some server could not decode this encoded request."""
+def check_command(type_: MessageType, body: bytes, peer: str = "") -> None:
+    """Raises `WireError`, which names the field, if some server could not decode this encoded request.
+
+    It also raises that unless all rows of the catalog belong to `peer`, or are our own for "".
+    """
     request_type = COMMAND_TYPES[type_]
     if request_type is ConfigEntryRequest:
         op, kind, body = open_request(body)
@@ -123,6 +125,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
     for struct in request if isinstance(request, list) else (request,):
         check_loose_fields(struct)
         _check_for_consul(struct)
+        _check_peer(struct, peer)
 
 
 def adapt_command(request: Any, rules: RuleSet, servers: Callable[[], ServerSet]) -> Any:
@@ -145,11 +148,8 @@ def _check_for_consul(request: object) -> None:
     match request:
         case RegisterRequest(node=node, service=service, check=check, checks=checks):
             _refuse_nul(node, *(row.check_id for row in (check, *(checks or ())) if row))
-            _refuse_peer(request, service, check, *(checks or ()))
             if service is not None:
                 _refuse_nul(service.id, service.service, mesh_name(service))
-        case DeregisterRequest():
-            _refuse_peer(request)
         case IntentionRequest(op="delete-all"):
             pass
         case TxnRequest(ops=ops):
@@ -199,9 +199,6 @@ def _check_passive_health(value: object) -> None:
 def _check_operation(op: TxnOp) -> None:
     if not is_nil(op.intention):
         check_command(MessageType.INTENTION, bytes(op.intention))
-    _refuse_peer(
-        op.node and op.node.node, op.service and op.service.service, op.check and op.check.check
-    )
     if op.node is not None:
         _refuse_nul(op.node.node.node)
     if op.service is not None:
@@ -211,10 +208,27 @@ def _check_operation(op: TxnOp) -> None:
         _refuse_nul(op.check.check.check_id)
 
 
-def _refuse_peer(*rows: Any) -> None:
-    """Permissions were checked against the local catalog, so they do not cover a peer's."""
-    if any(row and row.peer_name for row in rows):
-        raise WireError(PEERING)
+def _check_peer(request: object, peer: str) -> None:
+    """Raises `WireError` if a request names rows of another catalog than that of `peer`.
+
+    Permissions are checked against our own catalog, so only a peer's importer may name its rows.
+    """
+    rows: list[Any] = []
+    match request:
+        case RegisterRequest():
+            rows = [request, request.service, request.check, *(request.checks or ())]
+        case DeregisterRequest():
+            rows = [request]
+        case TxnRequest(ops=ops):
+            rows = [op.node.node for op in ops or () if op.node]
+            rows += (op.service.service for op in ops or () if op.service)
+            rows += (op.check.check for op in ops or () if op.check)
+        case _:
+            return
+    if any(row and (row.peer_name or "") != peer for row in rows):
+        raise WireError(
+            "cannot register requests with PeerName in them: only the peer changes its rows"
+        )
 
 
 def _refuse_nul(*names: str) -> None:

@@ -11,3 +11,20 @@ SERVER_ADDRESSES_URL = f"{_TYPES}peering.PeeringServerAddresses"
 
 RESOURCE_BYTES_MAX = 4 << 20
 """The limit for one encoded resource, in both directions. Consul's dialers accept messages of 8 MiB."""
+INSTANCE_BYTES_MAX = 32 << 10
+"""The limit for one encoded instance with its node."""
+NAME_CHARS_MAX = 512
+"""The limit for each imported name, ID, tag and address."""
+
+SERVICES_MAX = 4000
+"""The most names in a peer's catalog. A service in the mesh has two, because its sidecars have their own."""
+INSTANCES_MAX = 20_000
+MEMORY_BYTES_MAX = 128 << 20
+"""The limit for the estimated memory of a peer's catalog on each server."""
+
+ROOTS_MAX = 32
+BUNDLE_BYTES_MAX = 128 << 10
+
+WRITES_PER_S = 100
+WRITTEN_BYTES_PER_S = 512 << 10
+"""A peer that sends more changes is not refused, but has to wait: it would not send them again."""

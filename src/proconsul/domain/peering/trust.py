@@ -36,6 +36,26 @@ def bundle_problem(
     return ""
 
 
+def claim_problem(
+    bundle: TrustBundle, own_domains: Collection[str], stored: Iterable[TrustBundle]
+) -> str:
+    """Returns why the importer must not store a bundle, or "". The text names no other peer.
+
+    The datacenters of a federation learn of a new root at different times, so a common root is enough to be
+    stored. A peer cannot move to a domain that is taken, since its older bundle would then decide the roots.
+    """
+    if problem := bundle_problem(bundle, own_domains, ()):
+        return problem
+    by_age = sorted(stored, key=lambda row: (row.create_index, row.peer_name))
+    first = next((row for row in by_age if row.trust_domain == bundle.trust_domain), None)
+    if first is None or first.peer_name == bundle.peer_name:
+        return ""
+    former = next((row for row in by_age if row.peer_name == bundle.peer_name), bundle)
+    if former.trust_domain != bundle.trust_domain or _roots(first).isdisjoint(_roots(bundle)):
+        return f"the trust domain {bundle.trust_domain} belongs to another peer"
+    return ""
+
+
 def trusted_bundles(
     bundles: Iterable[TrustBundle], own_domains: Collection[str]
 ) -> list[TrustBundle]:

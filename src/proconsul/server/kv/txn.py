@@ -108,6 +108,15 @@ class Txn:
             # Leaders write intentions to Raft directly. Consul accepts them here without checking any
             # permissions.
             raise RequestError("intentions cannot be changed in a transaction")
+        rows = (
+            op.node and op.node.node,
+            op.service and op.service.service,
+            op.check and op.check.check,
+        )
+        if any(row and row.peer_name for row in rows):  # the permissions are those for our own rows
+            raise RequestError(
+                "a transaction cannot name rows with a PeerName: read them with ?peer="
+            )
         if op.kv is not None:
             _check_kv(op.kv)
         elif op.node is not None and op.node.verb != GET:

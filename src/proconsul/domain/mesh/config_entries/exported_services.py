@@ -17,6 +17,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.domain.fields import Alias, Tag
 from proconsul.domain.mesh.config_entries.entry import DEFAULT_NAMESPACE, WILDCARD, ConfigEntry
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 from proconsul.util.unsupported import NAMESPACES
 
@@ -71,7 +72,8 @@ class ExportedServicesConfigEntry(ConfigEntry, frozen=True, gc=False):
             service.name
             for service in self.services or ()
             if any(consumer.peer == peer for consumer in service.consumers or ())
-        } - {CONSUL_SERVICE}
+            and go_lower(service.name) != CONSUL_SERVICE
+        }
 
     @override
     def normalize(self) -> Self:

@@ -1,0 +1,199 @@
+"""Stores what a peer sends, and removes it again (`peerstream/replication.go`). Loads protobuf.
+
+No exporter repeats a resource after a NACK. So the valid part of a resource is stored even if the rest is
+refused. Otherwise one odd instance would freeze its whole service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import DomainError
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.config_entries.entry import WILDCARD
+from proconsul.domain.peering import resources as r
+from proconsul.domain.peering import types as p
+from proconsul.domain.peering.service_names import SIDECAR_SUFFIX, claimed_domain
+from proconsul.domain.peering.trust import claim_problem
+from proconsul.mesh.virtual_ips import allocation
+from proconsul.peering import import_checks as checks
+from proconsul.peering.import_checks import require, shown
+from proconsul.peering.import_log import ImportLog
+from proconsul.peering.import_plan import Plan, Usage, measure, node_deletion
+from proconsul.proto.peer_resources_pb2 import ExportedService, Names
+from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.server.context import ServerContext
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps, map_rows
+
+HIDDEN_LINKS_MAX = 10_000
+"""The state machine links each imported name to the wildcards of ingress gateways, and never unlinks it."""
+_LIST_BYTES_MAX = 1 << 20
+
+
+class Importer:
+    """The resources that arrive on one stream. Call `apply` for one at a time."""
+
+    def __init__(self, context: ServerContext, peering: p.Peering) -> None:
+        self._context, self._store, self._name = context, context.store, peering.name
+        self._log = ImportLog(context, peering)
+        self._usage: Usage | None = None
+        """None until it is measured, and after a write of unknown outcome."""
+        self._generation = 0
+        """The state that `_usage` describes. A restore replaces it."""
+        self.imported: list[str] = []
+        """The sorted names in the peer's last list of services."""
+
+    async def apply(self, resource_url: str, resource_id: str, payload: bytes) -> None:
+        """Stores a resource. It writes nothing if that is unchanged, and waits if the peer writes too much.
+
+        Raises `DomainError` with the text of a NACK, and Raft's errors.
+        """
+        peering = await self._log.settle()
+        match resource_url:
+            case r.SERVICE_URL:
+                await self._import_service(resource_id, payload)
+            case r.SERVICE_LIST_URL:
+                await self._import_list(payload)
+            case r.TRUST_BUNDLE_URL:
+                await self._import_bundle(payload)
+            case r.SERVER_ADDRESSES_URL:
+                await self._import_addresses(payload, peering)
+            case _:
+                raise DomainError(f"the type of resource {shown(resource_url)} is unknown")
+
+    def _sender(self) -> checks.Sender:
+        bundle = self._store.peerings.bundle(self._name).value
+        config = self._store.connect.config().value
+        return checks.Sender(
+            self._name,
+            bundle.trust_domain if bundle else "",
+            SigningId(config.cluster_id).host if config else "",
+            ip_address(self._context.config.addresses.advertise).is_loopback,
+        )
+
+    async def _import_service(self, name: str, payload: bytes) -> None:
+        """It need not be in the list, because Consul sends a service's sidecars before the list."""
+        items = checks.decode(ExportedService, payload, r.RESOURCE_BYTES_MAX).instances
+        mesh_name = checks.mesh_name_of(name)
+        require(len(items) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} instances")
+        rows, problem = await run_steps(self._read(name, items), internal=True)
+        if rows and go_lower(name) not in self._log.catalog.service_names:
+            self._admit_name(mesh_name)
+        if rows and mesh_name:
+            await allocation.enable(self._context)
+        if refused := await self._replace(name, rows):
+            raise DomainError(
+                f"{refused} instances exceed the limits of {r.INSTANCES_MAX} instances and"
+                f" {r.MEMORY_BYTES_MAX >> 20} MiB for one peer: export less"
+            )
+        require(not problem, f"{len(items) - len(rows)} instances were left out: {problem}")
+
+    def _read(
+        self, name: str, items: Iterable[bytes]
+    ) -> Steps[tuple[list[c.CheckServiceNode], str]]:
+        """Returns the valid instances, and the problem of the first other one."""
+        rows, problem, sender = list[c.CheckServiceNode](), "", self._sender()
+        for item in items:
+            try:
+                rows.append(checks.read_instance(item, name, sender))
+            except DomainError as error:
+                problem = problem or str(error)
+            yield
+        return rows, problem
+
+    def _admit_name(self, mesh_name: str) -> None:
+        require(
+            len(self._log.catalog.service_names) < r.SERVICES_MAX,
+            f"it exceeds the limit of {r.SERVICES_MAX} services and sidecars for one peer: export less",
+        )
+        t = self._store.tables
+        if mesh_name and WILDCARD in t.gateway_names and go_lower(mesh_name) not in t.gateway_names:
+            require(
+                len(t.gateway_names) - len(t.service_names) < HIDDEN_LINKS_MAX,
+                "too many names were imported: the importer must delete and rewrite the config entries"
+                " of its ingress gateways with a wildcard",
+            )
+
+    async def _replace(self, name: str, rows: list[c.CheckServiceNode]) -> int:
+        """Makes these the instances of a service. Returns how many of them exceed a limit."""
+        usage, self._usage = self._usage, None
+        generation = self._store.peerings.all().watch.generation
+        if usage is None or generation != self._generation:
+            await self._log.repair_virtual_ips()  # an earlier stream may have ended before it
+            usage = await run_steps(measure(self._log.catalog), internal=True)
+        plan = Plan(self._log.catalog, self._name, name, usage)
+        await run_steps(plan.replace_instances(rows), internal=True)
+        await self._log.commit(plan.changes)
+        changed = map(go_lower, {name, *plan.displaced})
+        await self._log.repair_virtual_ips({key.removesuffix(SIDECAR_SUFFIX) for key in changed})
+        self._usage, self._generation = usage, generation
+        return plan.refused
+
+    async def _import_list(self, payload: bytes) -> None:
+        """Deletes the services that the list lacks."""
+        names = checks.decode(Names, payload, _LIST_BYTES_MAX).names
+        require(len(names) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} names")
+        listed = set(await run_steps(map_rows(names, go_lower), internal=True))
+        self.imported = sorted(set(filter(checks.is_plain, names)))[: r.SERVICES_MAX]
+        for key in sorted(self._log.catalog.service_names):
+            if key.removesuffix(SIDECAR_SUFFIX) not in listed:
+                await self._replace(key, [])
+
+    async def _import_bundle(self, payload: bytes) -> None:
+        bundle, sender = checks.read_bundle(payload, self._name), self._sender()
+
+        def build(_: p.Peering | None = None) -> p.BundleWriteRequest:
+            problem = claim_problem(
+                bundle, {sender.own_domain}, self._store.peerings.bundles().value
+            )
+            require(not problem, problem)
+            return p.BundleWriteRequest(bundle)
+
+        build()
+        stored = self._store.peerings.bundle(self._name).value
+        if stored is not None and stored.is_same(bundle):
+            return
+        if bundle.trust_domain != sender.trust_domain:
+            await self._remove_sidecars_outside(bundle.trust_domain)
+        await self._log.write(MessageType.PEERING_TRUST_BUNDLE_WRITE, build, len(payload))
+
+    async def _remove_sidecars_outside(self, domain: str) -> None:
+        """Sidecars may arrive before the first bundle, so they are compared with it now."""
+        for key in sorted(self._log.catalog.connect_names):
+            catalog = self._log.catalog
+            rows = [catalog.services[node][at] for node, at in catalog.connect_names.get(key, ())]
+            metas = ((row.service, row.connect.peer_meta or c.PeerMeta()) for row in rows)
+            for name in {name for name, meta in metas if claimed_domain(meta) != domain}:
+                await self._replace(name, [])
+            await checkpoint()
+
+    async def _import_addresses(self, payload: bytes, peering: p.Peering) -> None:
+        require(peering.is_dialer, "only the side that has generated the token may send addresses")
+        addresses = checks.read_server_addresses(payload, self._sender())
+        if addresses != peering.peer_server_addresses:
+            await self._log.write(
+                MessageType.PEERING_WRITE,
+                lambda row: p.PeeringWriteRequest(replace(row, peer_server_addresses=addresses)),
+                len(payload) + sum(map(len, peering.peer_ca_pems or ())),
+            )
+
+
+async def remove_imported(context: ServerContext, peering: p.Peering) -> None:
+    """Deletes the catalog, the virtual IPs and the trust bundle of a peering that has ended.
+
+    Call it again after a failure. Raises Raft's errors, and `DomainError` if the peering is gone or in use.
+    """
+    log = ImportLog(context, peering, has_ended=True)
+    await log.settle()
+    if go_lower(peering.name) in context.store.tables.trust_bundles:
+        request = p.NameRequest(peering.name)
+        await log.write(MessageType.PEERING_TRUST_BUNDLE_DELETE, lambda _: request, 0)
+    nodes = [node.node for node in log.catalog.nodes.values()]
+    await log.commit([node_deletion(node, peering.name)] for node in nodes)
+    await log.repair_virtual_ips()
