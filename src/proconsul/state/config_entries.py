@@ -6,8 +6,8 @@ the table of the services behind them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import TypeVar, cast
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeAlias, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -19,6 +19,7 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedGenericConfigEntries,
     as_consul_checks,
     open_request,
+    protects_exports,
     snapshot_record,
 )
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
@@ -28,6 +29,7 @@ from proconsul.domain.mesh.intentions.mutation import written_over
 from proconsul.domain.mesh.virtual_ips import ENABLED_FOR_GATEWAYS
 from proconsul.state import (
     config_graph,
+    export_graph,
     gateways,
     intention_graph,
     intention_index,
@@ -54,6 +56,8 @@ T = TypeVar("T")
 E = TypeVar("E", bound=c.ConfigEntry)
 
 _RECORD = MessageType.CONFIG_ENTRY
+_Check: TypeAlias = Callable[[Tables, str, str, c.ConfigEntry | None], None]
+_CHECKS: Sequence[_Check] = (config_graph.check, intention_graph.check, export_graph.check)
 
 
 def apply(tx: Transaction, body: bytes) -> bool | None:
@@ -63,15 +67,16 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
         return kept.apply_entry(tx, op, kind, struct)
     entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
     existing = tx.t.config_entries.get(entry_key(kind, entry.name))
+    checks = _CHECKS if protects_exports(body) else _CHECKS[:-1]
     match c.UPSERT_CAS if op == "upsert-with-status-cas" else op:  # our kinds have no status
         case c.DELETE:
             if existing is not None:
-                _delete(tx, kind, entry.name)
+                _delete(tx, checks, kind, entry.name)
             return None
         case c.DELETE_CAS:
             if existing is None or existing.modify_index != entry.modify_index:
                 return False
-            _delete(tx, kind, entry.name)
+            _delete(tx, checks, kind, entry.name)
             return True
         case c.UPSERT_CAS if entry.modify_index != (existing.modify_index if existing else 0):
             return False
@@ -79,7 +84,7 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
             checked = (
                 as_consul_checks(entry, struct) if tx.t.rules.validates_mesh_settings else None
             )
-            _write(tx, existing, entry, unknown, checked)
+            _write(tx, checks, existing, entry, unknown, checked)
             return True
         case _:
             raise StateError(f"invalid config entry operation type: {op}")
@@ -87,6 +92,7 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
 
 def _write(
     tx: Transaction,
+    checks: Sequence[_Check],
     existing: c.ConfigEntry | None,
     entry: c.ConfigEntry,
     unknown: Unknown,
@@ -96,8 +102,8 @@ def _write(
         entry, lost_id = written_over(entry, existing)
         if lost_id:
             raise StateError(f"a source of {go_quote(entry.name)} cannot get another LegacyID")
-    config_graph.check(tx.t, entry.KIND, entry.name, checked or entry)
-    intention_graph.check(tx.t, entry.KIND, entry.name, checked or entry)
+    for check in checks:
+        check(tx.t, entry.KIND, entry.name, checked or entry)
     protocol = default_protocol(entry) if isinstance(entry, c.ProxyConfigEntry) else None
     if tx.t.rules.validates_mesh_settings and isinstance(protocol, list | dict):
         raise StateError("the protocol in Config must be a string")
@@ -113,9 +119,9 @@ def _write(
     _note_change(tx, entry.KIND)
 
 
-def _delete(tx: Transaction, kind: str, name: str) -> None:
-    config_graph.check(tx.t, kind, name, None)
-    intention_graph.check(tx.t, kind, name, None)
+def _delete(tx: Transaction, checks: Sequence[_Check], kind: str, name: str) -> None:
+    for check in checks:
+        check(tx.t, kind, name, None)
     gateways.entry_deleted(tx, kind, name)
     _before_change(tx, entry_key(kind, name), None)
     entry = tx.t.config_entries[entry_key(kind, name)]

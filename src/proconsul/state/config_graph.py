@@ -22,15 +22,14 @@ _OF_CHAINS = (
     c.ServiceSplitterConfigEntry,
     c.ServiceResolverConfigEntry,
 )
-_DATACENTER = "dc1"
+_UNRELATED = (c.SERVICE_INTENTIONS, c.SERVICE_FAILOVER, c.JWT_PROVIDER, c.EXPORTED_SERVICES)
+DATACENTER = "dc1"
 """Consul compiles the chains for this name, whatever the datacenter is called."""
 
 
 def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` with Consul's message if the entry (None: its deletion) must be refused."""
-    if kind in (c.SERVICE_INTENTIONS, c.SERVICE_FAILOVER, c.JWT_PROVIDER) or (
-        kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL
-    ):
+    if kind in _UNRELATED or (kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL):
         return
     if (
         tables.rules.validates_mesh_settings
@@ -122,7 +121,7 @@ def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
     """The protocol of a service's chain, and the type of its first node. Raises `ChainError`."""
     if not service:
         raise StateError("serviceName is required")
-    graph = Graph(service, _DATACENTER, entries)
+    graph = Graph(service, DATACENTER, entries)
     start = graph.assemble()
     return graph.protocol, start.type
 

@@ -24,7 +24,7 @@ _UNRELATED = (
     c.INGRESS_GATEWAY,
     c.SERVICE_FAILOVER,
     c.SERVICE_INTENTIONS,
-    "exported-services",
+    c.EXPORTED_SERVICES,
 )
 
 

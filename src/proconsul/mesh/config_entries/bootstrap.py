@@ -20,6 +20,8 @@ from proconsul.mesh.config_entries.admission import check_permissive
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
+from proconsul.state import export_graph
+from proconsul.state.errors import StateError
 
 log = logging.getLogger("proconsul.server.central_config")
 
@@ -40,7 +42,8 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
             check_permissive(context.store, entry)
             if problem := context.raft_servers().unstorable(requirements(entry)):
                 raise RequestError(problem)
-        except RequestError as error:
+            export_graph.check(context.store.tables, entry.KIND, entry.name, entry)
+        except (RequestError, StateError) as error:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import islice
 
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
@@ -34,6 +35,7 @@ from proconsul.server.replication.replicator import (
     RoundProgress,
 )
 from proconsul.state.errors import StateError
+from proconsul.state.export_graph import unsafe_chains
 from proconsul.util.errors import WireError
 
 
@@ -82,6 +84,11 @@ class ConfigEntryReplica:
                 await progress.apply(partial(self._apply, operations, progress))
                 problems = await self._write_difference(wanted, progress)
         progress.begin(len(problems))
+        for _, problem in islice(unsafe_chains(self._context.store.tables), NAMES_PER_LINE):
+            progress.log.warning(
+                "%s, so peers cannot call it. Change its service-resolver, or stop exporting it",
+                problem,
+            )
         if problems:
             shown = "; ".join(problems[:NAMES_PER_LINE])
             raise StateError(f"{CANNOT_STORE} {len(problems)} of the config entries: {shown}")

@@ -116,10 +116,19 @@ class _Values:
 
 
 class _RequestBody(msgspec.Struct, frozen=True):
-    Op: str = ""
     Datacenter: str = ""
     Entry: Raw = Raw(b"\xc0")
+    Op: str = ""
     Token: str = ""
+
+
+class _UncheckedBody(msgspec.Struct, frozen=True):
+    """Builds without peering did not protect exported chains. This order of the keys identifies their logs."""
+
+    Op: str
+    Datacenter: str
+    Entry: Raw
+    Token: str
 
 
 class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
@@ -131,10 +140,15 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     token: str = ""
     dropped: tuple[str, ...] = ()
     """The fields that a sender has set and `entry` lacks."""
+    protects_exports: bool = True
+    """False lets the command break exported chains. Only a leader sets it: `from_wire` does not."""
 
     @override
     def to_wire(self) -> bytes:
-        body = _RequestBody(self.op, self.datacenter, pack(self.entry), self.token)
+        layout = _RequestBody if self.protects_exports else _UncheckedBody
+        body = layout(
+            Op=self.op, Datacenter=self.datacenter, Entry=pack(self.entry), Token=self.token
+        )
         return _message(self.entry.KIND, body)
 
     @classmethod
@@ -156,7 +170,7 @@ def is_local_write(request: object) -> bool:
     return isinstance(request, ConfigEntryRequest) and request.entry.KIND in c.LOCAL_KINDS
 
 
-def _message(kind: str, body: _RequestBody) -> bytes:
+def _message(kind: str, body: _RequestBody | _UncheckedBody) -> bytes:
     return bytes(raw_bytes(encode(kind) + encode(body)))
 
 
@@ -168,6 +182,13 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     values = _Values(data)
     kind, body = values.string(), decode(values.raw(), _RequestBody)
     return body.Op, kind, _struct(body.Entry)
+
+
+def protects_exports(data: bytes) -> bool:
+    """Returns `protects_exports` of an encoded request. It is True for all commands of Consul."""
+    values = _Values(data)
+    values.string()
+    return not values.raw().startswith(b"\x84\xa2Op")
 
 
 def count_request_values(data: bytes) -> int:

@@ -1,0 +1,142 @@
+"""Whether the discovery chains of exported services are safe to export (`agent/consul/state/config_entry.go`).
+
+A peer reaches only our own datacenter, and verifies the names of a TCP service's targets itself. So an exported
+chain must not lead elsewhere, and one for TCP must not gain targets. Consul's state machine refuses such
+changes, and ours must refuse the same ones. An unsafe chain can be stored nevertheless: Consul does not check
+every chain that a change affects, and a secondary copies whatever the primary has. `state.exports` leaves it out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.exported_services import EXPORTS_NAME
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError, Graph
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.state.config_graph import DATACENTER, affected_chains, as_consul_loads
+from proconsul.state.errors import StateError
+from proconsul.state.tables import Tables, entry_key
+from proconsul.util.goquote import go_quote as quote
+
+CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+_EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
+
+
+def check(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
+    """Raises `StateError` with Consul's message if the entry (None: its deletion) must be refused."""
+    if kind == c.EXPORTED_SERVICES:
+        for _, problem in unsafe_chains(t, proposed) if proposed else ():
+            raise StateError(problem)
+        return
+    if _EXPORTS not in t.config_entries:
+        return
+    old = _stored(t)
+    new = ChainEntries.of(
+        lambda *key: proposed if key == (kind, name) else t.config_entries.get(entry_key(*key))
+    )
+    # For the wildcard, Consul takes an entry of any kind for a chain that appears or disappears.
+    routed = routed_names(t) | {name} if proposed else routed_names(t) - {name}
+    exported = _exported(t.config_entries[_EXPORTS], routed)
+    for service in sorted(exported & _checked_chains(t, kind, name, proposed)):
+        if problem := chain_problem(service, new) or _new_target(service, old, new):
+            raise StateError(problem)
+
+
+def unsafe_chains(t: Tables, exports: c.ConfigEntry | None = None) -> Iterator[tuple[str, str]]:
+    """Yields (service, problem) for the entry `exported-services`, by default for the stored one."""
+    entries = _stored(t)
+    for service in sorted(_exported(exports or t.config_entries.get(_EXPORTS), routed_names(t))):
+        if problem := chain_problem(service, entries):
+            yield service, problem
+
+
+def routed_names(t: Tables) -> set[str]:
+    """Returns the services that have a router, a splitter or a resolver."""
+    return {entry.name for key, entry in t.config_entries.items() if key[0] in CHAIN_KINDS}
+
+
+def chain_problem(service: str, entries: ChainEntries) -> str:
+    """Returns why a service's chain cannot be exported, or "". Failover to a peer is allowed, and unused."""
+    for resolver in _resolvers(service, entries):
+        redirect, failovers = resolver.redirect, (resolver.failover or {}).values()
+        if redirect and (redirect.datacenter or redirect.peer):
+            found = f"cross-{'datacenter' if redirect.datacenter else 'peer'} resolver redirect"
+        elif any(
+            to.datacenters or any(target.datacenter for target in to.targets or ())
+            for to in failovers
+        ):
+            found = "cross-datacenter failover"
+        else:
+            continue
+        return f"peer exported service {quote(service)} contains {found}"
+    return ""
+
+
+def _stored(t: Tables) -> ChainEntries:
+    return ChainEntries.of(lambda *key: t.config_entries.get(entry_key(*key)))
+
+
+def _exported(entry: c.ConfigEntry | None, routed: set[str]) -> set[str]:
+    """Returns the services that are exported to any peer, even to one that does not exist."""
+    rows = entry.services if isinstance(entry, c.ExportedServicesConfigEntry) else None
+    names = {row.name for row in rows or () if any(to.peer for to in row.consumers or ())}
+    return names - {c.WILDCARD} | routed if c.WILDCARD in names else names
+
+
+def _checked_chains(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> set[str]:
+    """Returns the chains that Consul compiles for a change. Most changes include all that have intentions."""
+    is_misnamed = kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL
+    if kind in (c.MESH, c.SERVICE_FAILOVER) or is_misnamed:
+        return set()
+    if kind in (c.INGRESS_GATEWAY, c.SERVICE_INTENTIONS):
+        own = {name} if kind == c.SERVICE_INTENTIONS else set()
+        return own | proposed.related_services() if proposed else set()
+    services, _ = affected_chains(t, kind, name, proposed)
+    return services | {entry.name for entry in t.intention_entries()}
+
+
+def _resolvers(service: str, entries: ChainEntries) -> list[c.ServiceResolverConfigEntry]:
+    """Returns the resolvers that Consul loads for a chain, which include some that no request reaches."""
+    router = entries.router(service)
+    split = _reachable(router.related_services() if router else {service}, entries.splitter)
+    return list(filter(None, map(entries.resolver, sorted(_reachable(split, entries.resolver)))))
+
+
+def _reachable(names: set[str], find: Callable[[str], c.ConfigEntry | None]) -> set[str]:
+    found, pending = set(names), list(names)
+    while pending:
+        if entry := find(pending.pop()):
+            pending += (new := entry.related_services() - found)
+            found |= new
+    return found
+
+
+def _new_target(service: str, old: ChainEntries, new: ChainEntries) -> str:
+    """Returns the error if a TCP service gets a target whose name the peer's proxies would not accept."""
+    if not any((new.resolver(service), old.resolver(service), old.splitter(service))):
+        return ""  # it leads to the service itself, before and afterwards
+    try:
+        protocol, targets = _targets(service, new)
+        known = {} if protocol in HTTP_PROTOCOLS else _targets(service, old)[1]
+    except ChainError as error:
+        return f"error compiling current discovery chain for {quote(service)}: {error}"
+    added = [target for identity, target in targets.items() if identity not in known]
+    if protocol in HTTP_PROTOCOLS or not added:
+        return ""
+    return (
+        f"peer exported service {quote(service)} uses protocol={quote(protocol)} and cannot "
+        f"introduce new discovery chain targets like {quote(added[0])}"
+    )
+
+
+def _targets(service: str, entries: ChainEntries) -> tuple[str, dict[tuple[str, ...], str]]:
+    """Returns a chain's protocol, and the IDs of its targets by SPIFFE identity, without the failovers."""
+    graph = Graph(service, DATACENTER, as_consul_loads(service, entries), partition="default")
+    graph.assemble()
+    failovers = {target for node in graph.nodes.values() for target in node.failover}
+    return graph.protocol, {
+        (target.service, target.peer, "" if target.peer else target.datacenter): target.id
+        for target in graph.targets.values()
+        if target.id not in failovers
+    }
