@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from proconsul.domain.acl.builtin import CURRENT_RULES
 from proconsul.domain.log.messages import MessageType as M
+from proconsul.wire.gotime import encode_time
 
 ID, OTHER_ID = "abcdef01-0000-4000-8000-00000000000a", "abcdef01-0000-4000-8000-00000000000b"
 
@@ -217,14 +218,85 @@ _MESH_SERVICES: tuple[dict[str, Any], ...] = (
 )  # fmt: skip
 _MUTATION = {"Destination": {"Name": "redis"}, "Source": {"Name": "api"}, "Value": _SOURCE}
 
+# -- peering
+
+SECRETS = [f"abcdef01-0000-4000-8000-00000000001{digit}" for digit in range(5)]
+ACCEPTOR = {"ID": ID, "Name": "east", "Meta": {"a": "b"}}
+DIALER = {
+    "ID": OTHER_ID, "Name": "india", "PeerID": ID, "PeerServerAddresses": ["127.0.0.9:1"],
+    "State": "establishing", "Remote": {"Datacenter": "dc9"},
+}  # fmt: skip
+_DELETING = {"State": "deleting", "DeletedAt": encode_time(10**18)}
+_BUNDLE = {"PeerName": "east", "TrustDomain": "east.consul", "RootPEMs": ["first", "second\n"]}
+_STEPS = (
+    {"PeeringID": ID, "Generate": {"Secret": SECRETS[0]}},
+    {"PeeringID": OTHER_ID, "Dial": {"Secret": SECRETS[1]}},
+    {"PeeringID": ID, "Exchange": {"Secret": SECRETS[0], "PendingSecret": SECRETS[2]}},
+    {"PeeringID": ID, "Promote": {"Secret": SECRETS[2]}},
+    {"PeeringID": ID, "Generate": {"Secret": SECRETS[3]}},
+    {"PeeringID": ID, "Exchange": {"Secret": SECRETS[3], "PendingSecret": SECRETS[4]}},
+    {"PeeringID": ID, "Promote": {"Secret": SECRETS[4]}},
+)
+
+
+def _exports(*names: str) -> dict[str, Any]:
+    services = [{"Name": name, "Consumers": [{"Peer": "east"}]} for name in names]
+    return {"Kind": "exported-services", "Name": "default", "Services": services}
+
+
+def _resolver(name: str, **fields: Any) -> dict[str, Any]:
+    return {"Kind": "service-resolver", "Name": name, **fields}
+
+
+_EXPORT_ENTRIES: tuple[dict[str, Any], ...] = (
+    *({"Kind": "service-defaults", "Name": name, "Protocol": "tcp"} for name in ("mail", "smtp")),
+    _exports("api", "mail"),
+    _exports("*"),
+    _exports("smtp"),
+    {"Kind": "service-defaults", "Name": "mail", "Protocol": "http"},
+    {"Kind": "mesh", "Name": "mesh", "Peering": {"PeerThroughMeshGateways": True}},
+    {"Kind": "service-intentions", "Name": "mail", "Sources": [_SOURCE | {"Peer": "east"}]},
+    _resolver("mail", Redirect={"Service": "smtp"}),
+    _resolver("mail", Failover={"*": {"Targets": [{"Service": "smtp", "Peer": "east"}]}}),
+    _resolver("mail", Failover={"*": {"Service": "smtp"}}),
+    _resolver("smtp", Redirect={"Service": "smtp", "Peer": "east"}),
+    _resolver("smtp", Failover={"*": {"Datacenters": ["asia"]}}),
+    _resolver("redis", Redirect={"Service": "cache"}),
+    _resolver("cache", Redirect={"Datacenter": "asia"}),
+)  # fmt: skip
+_PEERING_SETUP = (
+    Sample(M.PEERING_WRITE, {"Peering": ACCEPTOR, "Secrets": _STEPS[0]}),
+    Sample(M.PEERING_WRITE, {"Peering": DIALER, "Secrets": _STEPS[1]}),
+    Sample(M.PEERING_TRUST_BUNDLE_WRITE, {"Bundle": _BUNDLE}),
+    *(_entry("upsert", entry) for entry in _EXPORT_ENTRIES[:3]),
+)
+PEERING_SAMPLES = (
+    *_PEERING_SETUP[:3],
+    *(Sample(M.PEERING_SECRETS_WRITE, step) for step in _STEPS),
+    *(Sample(M.PEERING_WRITE, {"Peering": row | change})
+      for row in (ACCEPTOR, DIALER) for change in (_DELETING, {"State": "terminated"}, {"Remote": None})),
+    *(Sample(M.PEERING_TERMINATE, {"ID": row["ID"]}) for row in (ACCEPTOR, DIALER)),
+    *(Sample(M.PEERING_DELETE, {"Name": row["Name"]}) for row in (ACCEPTOR, DIALER)),
+    Sample(M.PEERING_TRUST_BUNDLE_DELETE, {"Name": "east"}),
+    *(Sample(M.REGISTER, NODE | {"PeerName": "east", "Service": service}) for service in (SERVICE, _PROXY)),
+    Sample(M.REGISTER, NODE | {"PeerName": "east", "Check": CHECK}),
+    *(Sample(M.DEREGISTER, {"Node": "izmir", "PeerName": "east", **part})
+      for part in ({}, {"ServiceID": "api-proxy"}, {"CheckID": "ping"})),
+    *(_transaction(Node={"Verb": verb, "Node": NODE | {"PeerName": "east"}})._replace(rpc="", http="")
+      for verb in ("set", "delete")),
+    *(_entry(op, entry) for op in ("upsert", "delete") for entry in _EXPORT_ENTRIES),
+)  # fmt: skip
+
 CURRENT_SETUP = (
     *_FLAGS,
     *(_register(Service=service) for service in _MESH_SERVICES),
     *(sample for sample in SETUP if sample.command not in (M.ACL, M.INTENTION)),
     *(_entry("upsert", entry) for entry in _CURRENT_ENTRIES[:5]),
+    *_PEERING_SETUP,
 )
 CURRENT_SAMPLES = (
     *SAMPLES,
+    *PEERING_SAMPLES,
     *(_register(Service=service) for service in _MESH_SERVICES),
     *(Sample(M.DEREGISTER, {"Node": "izmir", "ServiceID": service["ID"]}, "Catalog.Deregister")
       for service in (_PROXY, *_MESH_SERVICES)),

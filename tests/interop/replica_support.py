@@ -11,7 +11,9 @@ from typing import Any
 import msgpack
 
 from proconsul.domain.log.messages import MessageType
+from proconsul.proto import peering_pb2
 from proconsul.raft.snapshot_archive import ArchiveMeta, read_archive, write_archive
+from proconsul.state import peerings
 from proconsul.util.gocase import go_lower
 from proconsul.wire import raft
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
@@ -33,6 +35,11 @@ _ONE_SIDED_INDEXES = (
     "mesh-topology",
 )  # fmt: skip
 """Only one of the programs maintains these blocking indexes. No command reads them (ADR 26)."""
+_IMPLIED = {
+    b"mesh": {b"Kind": b"mesh", b"Name": b"mesh"},
+    b"exported-services": {b"Kind": b"exported-services"},
+}
+"""The fields that Go's structs lack."""
 _RAFT, _TERM, _LEADER = b"\x01", 100, "127.0.0.1:1"
 
 
@@ -133,8 +140,10 @@ def _row(type_: int, record: Any) -> Any:
         entry = _values(record)[1][b"Entry"]
         # Consul derives the hash and the protocol of `proxy-defaults` anew in each restore.
         entry = _values(entry)[0] | {b"Protocol": None} if isinstance(entry, bytes) else entry
-        implied = {b"Kind": b"mesh", b"Name": b"mesh"} if _values(record)[0] == b"mesh" else {}
-        return implied | entry | {b"Hash": None}
+        return _IMPLIED.get(_values(record)[0], {}) | entry | {b"Hash": None}
+    if type_ in peerings.ROW_TYPES:  # Go writes the keys of a map in any order
+        message = getattr(peering_pb2, peerings.ROW_TYPES[type_].__name__).FromString(record)
+        return message.SerializeToString(deterministic=True)
     if type_ == MessageType.INDEX:
         return [_index_key(record[b"Key"]), record[b"Value"]]
     if type_ == MessageType.REGISTER and record[b"Service"]:

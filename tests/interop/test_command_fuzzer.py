@@ -34,7 +34,7 @@ from proconsul.compat.servers import Replica, ServerSet
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
-from proconsul.domain.log.messages import MessageType
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.requirements import requirements
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
@@ -57,6 +57,7 @@ from tests.interop.command_samples import (
     CURRENT_SETUP,
     ID,
     OTHER_ID,
+    PEERING_SAMPLES,
     SAMPLES,
     SETUP,
     Sample,
@@ -71,7 +72,7 @@ from tests.interop.replica_support import (
     saved_state,
 )
 
-_SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 3
+_SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 4
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS)]
 
 ROUND = 25
@@ -172,6 +173,8 @@ def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
     ids = (value_at(body, ("ID",)), value_at(node, ("Node", "ID")))
     if value_at(node, ("Verb",)) != "get" and any(id_ and not is_uuid(str(id_)) for id_ in ids):
         return True
+    if not isinstance(value_at(body, ("Peering", "DeletedAt")), bytes | None):
+        return True
     kind, entry = value_at(sample.body, ("Entry", "Kind")), value_at(body, ("Entry",))
     if kind == "service-intentions" or value_at(body, ("Mutation",)):
         return bool(re.search(r"'(Namespace|Partition)': '[^']", repr(body)))
@@ -200,7 +203,7 @@ def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes
             request = adapt_command(
                 request, RULES_1_16, lambda: ServerSet("dc1", [Replica("s2", CONSUL_1_16)])
             )
-        data = encode(request)
+        data = encode_command(sample.command, request)[1:]
         check_command(sample.command, data)
     except WireError:
         return []
@@ -222,9 +225,13 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
     fsm = Fsm()
     fsm.restore([base])
     follower.restore(base)
-    for index, command in enumerate(commands, follower.index + 1):
-        fsm.apply(index, command)
-    follower.apply(commands)
+    applied: list[bytes] = []
+    for command in commands:
+        result = fsm.apply(follower.index + 1 + len(applied), command)
+        # Consul panics at this. No leader proposes it, because each new peering gets a random ID.
+        if "peering already exists with the ID" not in str(result):
+            applied.append(command)
+    follower.apply(applied)
     ours, theirs = b"".join(fsm.snapshot()), follower.state()
     assert not (found := differences(ours, theirs)), "\n".join(found)
     _assert_mutual_restore(follower, ours, theirs)
@@ -264,7 +271,7 @@ def test_every_value_in_every_field_has_the_same_effect(
 
 
 def _imported(command: bytes) -> bytes:
-    """Moves a registration or deregistration to a peer's catalog, which only Consul's leaders write."""
+    """Moves a registration or deregistration to a peer's catalog."""
     if command[0] not in (MessageType.REGISTER, MessageType.DEREGISTER):
         return command
     request = decode(command[1:], COMMAND_TYPES[command[0]])
@@ -286,6 +293,22 @@ def test_random_histories_have_the_same_effect(
             _assert_same_effect(follower, base, commands)
             continue
         follower.restart()
+    _summarize(capsys)
+
+
+def test_histories_of_peerings_and_exports_have_the_same_effect(
+    follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
+) -> None:
+    if not follower.is_current:
+        pytest.skip("Consul 1.8 has no peering")
+    samples = [fields_of(sample, is_current=True) for sample in PEERING_SAMPLES]
+    for rng in _seeds(100):
+        commands = []
+        for fields in rng.choices(rng.sample(samples, 25), k=2 * ROUND):
+            sample = fields[0].sample
+            body = mutated(rng, fields, _SETUP_INDEXES) if rng.random() < 0.4 else sample.body
+            commands += _proposed(sample, body, is_current=True)
+        _assert_same_effect(follower, base, commands)
     _summarize(capsys)
 
 

@@ -1,9 +1,10 @@
-"""Whether the discovery chains of exported services are safe to export (`agent/consul/state/config_entry.go`).
+"""Whether the discovery chains of services are safe to export (`agent/consul/state/config_entry.go`).
 
-A peer reaches only our own datacenter, and verifies the names of a TCP service's targets itself. So an exported
-chain must not lead elsewhere, and one for TCP must not gain targets. Consul's state machine refuses such
-changes, and ours must refuse the same ones. An unsafe chain can be stored nevertheless: Consul does not check
-every chain that a change affects, and a secondary copies whatever the primary has. `state.exports` leaves it out.
+A peer reaches only our own datacenter, and verifies the names of a TCP service's targets itself. So an
+exported chain must not lead elsewhere, and one for TCP must not gain targets. Consul's state machine refuses
+such changes, and ours must refuse the same ones. An unsafe chain can be stored nevertheless: Consul does not
+check every chain that a change affects, and a secondary copies whatever the primary has. `state.exports`
+leaves such a chain out.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote as quote
 
-CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+_CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 _EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
 
 
@@ -53,7 +54,7 @@ def unsafe_chains(t: Tables, exports: c.ConfigEntry | None = None) -> Iterator[t
 
 def routed_names(t: Tables) -> set[str]:
     """Returns the services that have a router, a splitter or a resolver."""
-    return {entry.name for key, entry in t.config_entries.items() if key[0] in CHAIN_KINDS}
+    return {entry.name for key, entry in t.config_entries.items() if key[0] in _CHAIN_KINDS}
 
 
 def chain_problem(service: str, entries: ChainEntries) -> str:

@@ -15,6 +15,7 @@ from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.state.config_entries import ConfigEntryQueries
+from proconsul.state.export_graph import chain_problem, routed_names
 from proconsul.state.gateways import effective_links
 from proconsul.state.peerings import PeeringQueries
 from proconsul.state.tables import (
@@ -31,8 +32,6 @@ from proconsul.state.tables import (
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
-
-_CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 
 
 class ExportedChain(NamedTuple):
@@ -92,7 +91,7 @@ class ExportQueries:
         index = max(index, t.max_index(*keys), self._watches.local_index(*keys))
         watch = watch.merged(Watch(self._watches, keys))
         services = names - {c.WILDCARD}
-        routed = {row.name for key, row in t.config_entries.items() if key[0] in _CHAIN_KINDS}
+        routed = routed_names(t)
         if c.WILDCARD in names:
             services |= set(_typical_services(t, t.service_names if only is None else only))
         if only is not None:
@@ -128,8 +127,11 @@ class ExportQueries:
         return QueryResult(max(index, self._tables().max_index(CONFIG_ENTRIES)), entry, watch)
 
     def _chain(self, service: str, datacenter: str) -> ExportedChain | None:
-        """Returns None for a chain that cannot be compiled, or that leads to the servers."""
-        graph = Graph(service, datacenter, ChainEntries.of(self._entries.find))
+        """Returns None for a chain that is invalid, or leads to the servers or out of the datacenter."""
+        entries = ChainEntries.of(self._entries.find)
+        if chain_problem(service, entries):
+            return None
+        graph = Graph(service, datacenter, entries)
         try:
             graph.assemble()
         except ChainError:

@@ -20,7 +20,7 @@ from proconsul.domain.acl import requests as acl
 from proconsul.domain.base import GoStruct, decode, is_byte_field, is_nil
 from proconsul.domain.catalog.coordinate import NodeCoordinate
 from proconsul.domain.catalog.types import DeregisterRequest, RegisterRequest, mesh_name
-from proconsul.domain.catalog.validate import free_form_problem
+from proconsul.domain.catalog.validate import free_form_problem, is_uuid
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
@@ -164,6 +164,12 @@ def _check_for_consul(request: object) -> None:
             op="create" | "update" | "upsert", mutation=IntentionMutation(value=None)
         ):
             raise WireError("the mutation lacks the source that it should write")
+        case peering.PeeringWriteRequest():
+            _refuse_nul(request.peering.name)
+            _check_for_consul(request.secrets)
+        case peering.SecretsRequest(dial=peering.Secret(secret=secret)) if not is_uuid(secret):
+            # The peer chooses it. Consul would store it, and then fail to restore any snapshot.
+            raise WireError("the stream secret is not a UUID")
         case ServiceVirtualIP(manual_ips=addresses):
             _refuse_nul(request.name, *(addresses or ()))
         case ServiceSplitterConfigEntry(splits=splits):

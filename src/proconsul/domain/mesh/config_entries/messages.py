@@ -123,7 +123,7 @@ class _RequestBody(msgspec.Struct, frozen=True):
 
 
 class _UncheckedBody(msgspec.Struct, frozen=True):
-    """Builds without peering did not protect exported chains. This order of the keys identifies their logs."""
+    """Builds without peering did not protect exported chains. This order of keys identifies their logs."""
 
     Op: str
     Datacenter: str
