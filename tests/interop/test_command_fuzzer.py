@@ -173,14 +173,13 @@ def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
     ids = (value_at(body, ("ID",)), value_at(node, ("Node", "ID")))
     if value_at(node, ("Verb",)) != "get" and any(id_ and not is_uuid(str(id_)) for id_ in ids):
         return True
-    if not isinstance(value_at(body, ("Peering", "DeletedAt")), bytes | None):
-        return True
     kind, entry = value_at(sample.body, ("Entry", "Kind")), value_at(body, ("Entry",))
     if kind == "service-intentions" or value_at(body, ("Mutation",)):
         return bool(re.search(r"'(Namespace|Partition)': '[^']", repr(body)))
     if kind == "jwt-provider":
         return "CaCertificateProviderInstance" in repr(entry)
-    return bool(kind == "mesh" and value_at(entry, ("Name",)) != "mesh")
+    is_single = kind in ("mesh", "exported-services")
+    return is_single and value_at(entry, ("Name",)) != sample.body["Entry"]["Name"]
 
 
 def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes]:

@@ -45,6 +45,10 @@ def with_id(t: Tables, peering_id: str) -> p.Peering | None:
     return next((row for row in t.peerings.values() if uuid_key(row.id) == key), None)
 
 
+def _secrets(t: Tables, peering_id: str) -> p.Secrets:
+    return t.peering_secrets.get(uuid_key(peering_id), p.Secrets(peering_id))
+
+
 def _store(tx: Transaction, peering: p.Peering) -> None:
     key = go_lower(peering.name)
     tx.put(tx.t.peerings, key, tx.stamp(peering, tx.t.peerings.get(key)))
@@ -57,7 +61,7 @@ def _note_change(tx: Transaction, table: str) -> None:
 
 
 def _write(tx: Transaction, request: p.PeeringWriteRequest) -> None:
-    new = replace(request.peering, stream_status=None)
+    new = request.peering
     old = tx.t.peerings.get(go_lower(new.name))
     if not (new.id and new.name):
         raise StateError(f"Missing Peering {'Name' if new.id else 'ID'}")
@@ -72,8 +76,8 @@ def _write(tx: Transaction, request: p.PeeringWriteRequest) -> None:
         new = replace(new, state=new.state or p.PENDING)
     elif (new := _updated(old, new)) is old:
         return
-    if new.has_ended and new.id in tx.t.peering_secrets:
-        tx.remove(tx.t.peering_secrets, new.id)
+    if new.has_ended and uuid_key(new.id) in tx.t.peering_secrets:
+        tx.remove(tx.t.peering_secrets, uuid_key(new.id))
     _store(tx, new)
     if request.secrets is not None:
         _write_secrets(tx, request.secrets)
@@ -94,7 +98,7 @@ def _updated(old: p.Peering, new: p.Peering) -> p.Peering:
         raise StateError(_DELETING)
     keeps_remote = _is_empty(new.remote) and not _is_empty(old.remote)
     remote = old.remote if keeps_remote else new.remote
-    return replace(new, state=new.state or old.state, remote=remote)
+    return replace(new, state=new.state or old.state, remote=remote, stream_status=None)
 
 
 def _is_empty(remote: p.RemoteInfo | None) -> bool:
@@ -114,7 +118,7 @@ def _write_secrets(tx: Transaction, request: p.SecretsRequest) -> None:
         raise StateError(f"unknown peering {quote(request.peering_id)} for secret")
     if peering.is_dialer != (request.dial is not None):
         raise StateError("invalid secret write request: it is meant for the other side")
-    row = tx.t.peering_secrets.get(peering.id, p.Secrets(peering.id))
+    row = _secrets(tx.t, peering.id)
     stream = row.stream or p.Secret()
     if request.generate:
         _require_unused(tx.t, step.secret)
@@ -130,15 +134,16 @@ def _write_secrets(tx: Transaction, request: p.SecretsRequest) -> None:
         raise StateError("invalid pending stream secret")
     else:
         row = replace(row, stream=p.Secret(step.secret))
-    tx.put(tx.t.peering_secrets, peering.id, row)
+    tx.put(tx.t.peering_secrets, uuid_key(peering.id), replace(row, peering_id=request.peering_id))
     tx.touch(PEERINGS)
 
 
 def _require_unused(t: Tables, secret: str) -> None:
     key = require_uuid(secret, "peering secret")
-    for peering in t.peerings.values():
-        row = None if peering.is_dialer else t.peering_secrets.get(peering.id)
-        for known in filter(None, (row.establishment, row.stream) if row else ()):
+    for row in (
+        _secrets(t, peering.id) for peering in t.peerings.values() if not peering.is_dialer
+    ):
+        for known in filter(None, (row.establishment, row.stream)):
             if key in {uuid_key(known.secret), uuid_key(known.pending_secret)}:
                 raise StateError("peering secret is already in use, retry the operation")
 
@@ -204,7 +209,7 @@ def insert(tx: Transaction, row: p.Peering | p.TrustBundle | p.Secrets) -> None:
         case p.TrustBundle():
             tx.put(tx.t.trust_bundles, go_lower(row.peer_name), row)
         case p.Secrets():
-            tx.put(tx.t.peering_secrets, row.peering_id, row)
+            tx.put(tx.t.peering_secrets, uuid_key(row.peering_id), row)
 
 
 def dump(t: Tables) -> Iterator[tuple[MessageType, bytes]]:
@@ -247,7 +252,7 @@ class PeeringQueries:
 
     def secrets(self, peering_id: str) -> p.Secrets:
         """Returns the secrets of a peering, which may be none. A change fires the watch of peerings."""
-        return self._tables().peering_secrets.get(peering_id, p.Secrets(peering_id))
+        return _secrets(self._tables(), peering_id)
 
     def bundles(self) -> QueryResult[list[p.TrustBundle]]:
         """Returns the trust bundles of the peerings that have not ended, by name."""

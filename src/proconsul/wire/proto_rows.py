@@ -128,7 +128,7 @@ def _scalar(field: FieldDescriptor, value: Any) -> Any:
         case field.TYPE_INT64:
             return (value + 2**63) % 2**64 - 2**63
         case field.TYPE_ENUM if enum := field.enum_type:
-            if not value.islower() or value.upper() not in enum.values_by_name:
+            if value not in [known.name.lower() for known in enum.values]:
                 raise WireError(f"{value!r} is not a valid {enum.name}")
             return value.upper()
         case _:
@@ -140,6 +140,8 @@ def _set_message(message: Any, value: Any) -> None:
         case "Duration":
             message.FromNanoseconds(value)
         case "Timestamp":
+            if not isinstance(value, str):
+                raise WireError("a time must be a string or bytes")
             data = value.encode(errors="surrogateescape")
             unix_ns = decode_time(data) if is_time(data) else parse_time(value)
             message.seconds, message.nanos = divmod(unix_ns, 10**9)

@@ -103,7 +103,9 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def related_services(self) -> set[str]:
-        return {target.service for target in self._targets()} - {"", self.name}
+        """As in Consul, this includes the service of a redirect to a peer, but not that of a failover."""
+        local = (to for to in self._targets() if to is self.redirect or not getattr(to, "peer", ""))
+        return {target.service for target in local} - {"", self.name}
 
     @override
     def linked_names(self) -> Iterator[tuple[str, str]]:
