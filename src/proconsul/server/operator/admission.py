@@ -21,6 +21,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.server.subsystem import Subsystem
 from proconsul.server.verification.members import VerifiedMembers
+from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.util.errors import ProconsulError
@@ -126,7 +127,7 @@ async def _fits(context: ServerContext, server: ServerMeta) -> bool:
 
 
 class QuorumGuard:
-    """Keeps this server from voting, or at least from leading, under a leader whose log it cannot apply."""
+    """Keeps this server from voting, or at least from leading, where it could not do Consul's work."""
 
     def __init__(
         self,
@@ -148,6 +149,12 @@ class QuorumGuard:
                     f"the leader {server.node} runs Consul Enterprise or a version after 1.22 "
                     f"({server.build}), whose log proconsul cannot apply. Run Consul on this server"
                 )
+        older = [server for server in servers if not server.has(Capability.PEERING)]
+        if older and (names := peerings.active(self._context.store.tables)):
+            return (
+                f"the datacenter has the peering {names[0]}, which proconsul cannot maintain beside "
+                f"Consul {older[0].build}. Upgrade the servers to Consul 1.16 first"
+            )
         return ""
 
     def declines_vote(self) -> bool:
