@@ -90,7 +90,9 @@ class ClientCore:
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
         dialer = DirectDialer(self.tls, identity.domain, config.addresses.rpc_bind[0])
-        self.pool = ConnectionPool(dialer, metrics, batches=True)
+        self.pool = ConnectionPool(
+            dialer, metrics, batches=True, peers_by_grpc=self.router.peers_by_grpc
+        )
         self._snapshots = SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")
         """Gossip has a thread of its own, so that other members get responses even if this agent is busy."""

@@ -15,10 +15,12 @@ from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import has_peering_service
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
 from proconsul.domain.requirements import requirements
 from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.dialer import Destination
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
@@ -224,6 +226,11 @@ class Router:
             if server.address == address:
                 return server
         return None
+
+    def peers_by_grpc(self, to: Destination) -> bool:
+        """Returns True if the server runs a version of Consul that has cluster peering."""
+        server = self.server_at(to.datacenter, to.address)
+        return server is not None and not server.is_proconsul and has_peering_service(server.build)
 
     def has_datacenter(self, datacenter: str) -> bool:
         """Returns True if any server of the datacenter is known."""

@@ -82,6 +82,11 @@ def consul_release(*versions: str) -> Release:
     return CONSUL_1_9 if numbers >= (1, 9) else CONSUL_1_8
 
 
+def has_peering_service(version: str) -> bool:
+    """Returns True if the servers of this version of Consul serve cluster peering by default."""
+    return _numbers(version) >= (1, 14)
+
+
 def proconsul_release(announced: Capability | None) -> Release:
     """Returns the release of a server of ours. Each one has at least the capabilities of the first."""
     capabilities = UNANNOUNCED.capabilities | (announced or Capability.NONE)

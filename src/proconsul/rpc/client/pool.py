@@ -11,10 +11,10 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias, cast
+from typing import TYPE_CHECKING, TypeAlias, cast
 
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.net.stream import PushStream, Refusal
+from proconsul.net.stream import PeerInfo, PushStream, Refusal
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
@@ -30,6 +30,9 @@ from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.netrpc import TooLargeError
+
+if TYPE_CHECKING:
+    from proconsul.rpc.grpc.consul_servers import ConsulServers
 
 log = logging.getLogger("proconsul.rpc")
 
@@ -71,11 +74,13 @@ class ConnectionPool:
         batches: bool = False,
         on_reconnected: Callable[[Destination], None] | None = None,
         is_remote: Callable[[Destination], bool] = lambda _: False,
+        peers_by_grpc: Callable[[Destination], bool] = lambda _: False,
     ) -> None:
         """`on_reconnected` is called after a server whose connection broke has been dialled again.
 
         `is_remote` selects the servers behind a WAN. Their connections have growing receive windows, and
         are replaced if they fall silent. With `batches`, a connection offers batches at its second use.
+        `peers_by_grpc` selects the servers of Consul that have the methods `Peering.*`, but only by gRPC.
         """
         self._is_remote, self._batches = is_remote, batches
         self._windows = ByteBudget[object](WINDOWS_BYTES_MAX)
@@ -89,6 +94,8 @@ class ConnectionPool:
         self._scope = TaskScope("rpc-pool")
         self._reaper: asyncio.Task[None] | None = None
         self._closed = False
+        self._peers_by_grpc = peers_by_grpc
+        self._consul_servers: ConsulServers | None = None
 
     def __len__(self) -> int:
         return len(self._connections)
@@ -103,6 +110,8 @@ class ConnectionPool:
         if len(body) > (size_max := policy_of(method).request_bytes_max):  # servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
         try:
+            if method.startswith("Peering.") and self._peers_by_grpc(to):
+                return await (await self._by_grpc()).rpc(to, method, body, deadline)
             connection = self._connections.get((to, 0))
             if connection is not None and connection.usable and connection.calls < CALLS_MAX:
                 if connection.batch is None or connection.batch.closed:
@@ -202,7 +211,7 @@ class ConnectionPool:
 
     def refuse(self, refusal: Refusal) -> None:
         """Closes the connections to the servers that are no longer admitted. Their calls fail."""
-        self._close(lambda _, connection: bool(refusal(connection.session.peer)))
+        self._close(lambda _, peer: bool(refusal(peer)))
 
     def moved(self, to: Destination) -> None:
         """Closes connections and dials to this server's old addresses. `to` has its new one.
@@ -231,13 +240,24 @@ class ConnectionPool:
 
     # -- inner workings
 
-    def _close(self, matches: Callable[[Destination, PooledConnection], bool]) -> None:
+    async def _by_grpc(self) -> ConsulServers:
+        if self._consul_servers is None:
+            module = await load("proconsul.rpc.grpc.consul_servers")
+            self._consul_servers = self._consul_servers or module.ConsulServers(
+                self._dialer, self._scope
+            )
+        return self._consul_servers
+
+    def _close(self, matches: Callable[[Destination, PeerInfo], bool]) -> None:
         """Includes retired connections, on which blocking queries may wait for minutes."""
-        for key in [key for key, open_ in self._connections.items() if matches(key[0], open_)]:
-            self._connections.pop(key).session.abort()
+        for key, connection in list(self._connections.items()):
+            if matches(key[0], connection.session.peer):
+                self._connections.pop(key).session.abort()
         for connection, to in self._retired.items():
-            if not connection.session.closed and matches(to, connection):
+            if not connection.session.closed and matches(to, connection.session.peer):
                 connection.session.abort()
+        if self._consul_servers is not None:
+            self._consul_servers.close(matches)
 
     async def _finish(self, to: Destination, method: str, finish: Finish) -> bytes:
         try:

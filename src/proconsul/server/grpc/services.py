@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 from typing import Any
@@ -17,12 +17,11 @@ from proconsul.domain.operator.types import TransferLeaderRequest
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.net.stream import PushStream
 from proconsul.proto import raft_pb2
-from proconsul.proto.peering_pb2 import BundleResponse, ListResponse, NameRequest
 from proconsul.proto.subscribe_pb2 import SubscribeRequest
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
-from proconsul.rpc.blocking import AHEAD_S, wait_s
 from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
+from proconsul.rpc.grpc.peering import peering_service
 from proconsul.rpc.grpc.service import GrpcRouter, server_streaming, unary
 from proconsul.rpc.grpc.session import GrpcSession
 from proconsul.rpc.grpc.transfer import TRANSFER_LEADER
@@ -36,32 +35,13 @@ from proconsul.server.grpc import messages
 from proconsul.server.grpc.sources import local_events, remote_events
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.streaming.publisher import Event, EventPublisher
-from proconsul.util.errors import ProconsulError, WireError
-from proconsul.util.goduration import parse_duration_ns
+from proconsul.util.errors import ProconsulError
 
 SUBSCRIBE = "/subscribe.StateChangeSubscription/Subscribe"
-PEERING = "/hashicorp.consul.internal.peering.PeeringService/"
-_MISSING = {
-    PEERING: "proconsul does not implement {path}: use WAN federation instead of cluster peering"
-}
-
-_PEERING_READS: dict[str, tuple[Callable[[Authorizer, str], bool], Message]] = {
-    "PeeringRead": (lambda authorizer, _: authorizer.peering_read(), ListResponse()),
-    "PeeringList": (lambda authorizer, _: authorizer.peering_read(), ListResponse(index=1)),
-    "TrustBundleRead": (
-        lambda authorizer, _: authorizer.service_write_any(),
-        BundleResponse(index=1),
-    ),
-    "TrustBundleListByService": (
-        lambda authorizer, service: authorizer.service_write(service),
-        BundleResponse(index=1),
-    ),
-}
-"""The ACL check of each method, and its empty response."""
 
 
 class GrpcServices:
-    """Subscriptions, the transfer of leadership, and the reads about peers for which proxies wait."""
+    """Subscriptions, the transfer of leadership, and the management of peerings."""
 
     def __init__(
         self,
@@ -75,9 +55,9 @@ class GrpcServices:
         served = [
             server_streaming(SUBSCRIBE, SubscribeRequest, self._subscribe),
             unary(TRANSFER_LEADER, raft_pb2.TransferLeaderRequest, self._transfer, wraps_rpc=True),
-            *(unary(PEERING + name, NameRequest, self._read_peering) for name in _PEERING_READS),
+            *peering_service(self._rpc),
         ]
-        self._router = GrpcRouter(served, _MISSING, self._admit, self._audit)
+        self._router = GrpcRouter(served, {}, self._admit, self._audit)
 
     async def serve(
         self, stream: PushStream, limits: SharedLimits, stream_slot: StreamSlot
@@ -121,24 +101,6 @@ class GrpcServices:
             if index:
                 raise GrpcError(Status.ABORTED, str(error)) from error
             raise
-
-    async def _read_peering(self, call: GrpcCall, request: NameRequest) -> Message:
-        """Answers a blocking query whose result is always empty, at index 1."""
-        is_allowed, response = _PEERING_READS[call.path.removeprefix(PEERING)]
-        authorizer = await self._authorizer(call.token)
-        if not is_allowed(authorizer, request.name):
-            raise errors.PermissionDeniedError
-        try:
-            index = int(call.metadata.get("min-query-index", "0"))
-            wait_ns = parse_duration_ns(call.metadata.get("max-query-time", "0s"))
-        except ValueError as error:
-            raise WireError("invalid min-query-index or max-query-time") from error
-        context = self._context
-        if index:
-            limit_s = wait_s(wait_ns, context.blocking_limits, context.rng)
-            await asyncio.sleep(limit_s if index == 1 else min(limit_s, AHEAD_S))
-        call.response_metadata = {"index": "1", "knownleader": str(context.contact()[0]).lower()}
-        return response
 
     async def _transfer(self, call: GrpcCall, target: raft_pb2.TransferLeaderRequest) -> Message:
         request = TransferLeaderRequest(
