@@ -120,6 +120,7 @@ nav:
           - Federation: reference/http-federation.md
           - Keys and sessions: reference/http-kv.md
           - Service mesh: reference/http-mesh.md
+          - Cluster peering: reference/http-peering.md
           - Operators: reference/http-operator.md
           - Overviews: reference/http-overviews.md
       - Diagnostics:

@@ -111,8 +111,9 @@ CLIENT_FLAGS: tuple[Flag, ...] = (
 )  # fmt: skip
 """The flags for the connection to the agent."""
 
+DATACENTER_FLAG = string_flag("datacenter", "Datacenter of the request. Default: the agent's own.")
 SERVER_FLAGS: tuple[Flag, ...] = (
-    string_flag("datacenter", "Datacenter of the request. Default: the agent's own."),
+    DATACENTER_FLAG,
     bool_flag("stale", "Let any server answer, not only the leader. The result may be stale."),
 )
 """The flags that select which servers answer the agent."""

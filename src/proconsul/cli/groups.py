@@ -126,6 +126,12 @@ GROUPS: dict[str, str] = {
   Counts nodes, services and their instances.
 
       $ proconsul operator usage instances""",
+    "peering": """Share services with other clusters
+  Manages peerings. One cluster generates a token, and the other establishes the
+  peering with it. `proconsul services export` then chooses what a peer may see.
+
+      $ proconsul peering generate-token -name acme
+      $ proconsul peering list""",
     "troubleshoot": """Look at one Envoy or one host
   Looks at one Envoy or at the ports of one host. `proconsul mesh why` follows a
   whole call.

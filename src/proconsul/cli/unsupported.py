@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from proconsul.cli.command import err, out
-from proconsul.util.unsupported import NAMESPACES, PARTITIONS, PEERING, RESOURCE_API, enterprise
+from proconsul.util.unsupported import NAMESPACES, PARTITIONS, RESOURCE_API, enterprise
 
 _REASONS = {
-    "peering": PEERING,
-    "services export": PEERING,
-    "services exported-services": PEERING,
-    "services imported-services": PEERING,
     "resource": RESOURCE_API,
     "namespace": NAMESPACES,
     "partition": PARTITIONS,
@@ -23,10 +19,7 @@ _REASONS = {
         "docs/how-to/snapshots.md has the settings for S3."
     ),
 }
-_LISTS = (
-    "peering list ", "services exported-services ", "services imported-services ", "namespace list ",
-    "partition list ", "operator area list ", "resource list ",
-)  # fmt: skip
+_LISTS = ("namespace list ", "partition list ", "operator area list ", "resource list ")
 
 
 def run_unsupported(args: list[str]) -> int | None:

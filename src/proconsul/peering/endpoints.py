@@ -5,6 +5,7 @@ from __future__ import annotations
 from proconsul.peering.listing import Listing
 from proconsul.peering.management import Management
 from proconsul.peering.reads import ProxyReads
+from proconsul.peering.shared_services import SharedServices
 from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
@@ -14,7 +15,7 @@ from proconsul.server.subsystem import Subsystem
 def peering(context: ServerContext, tracker: StreamTracker, raft: RaftNode) -> Subsystem:
     """Returns the endpoints and the leader routines of cluster peering."""
     listing = Listing(context, tracker, lambda: raft.applied_index)
-    owners = Management(context, tracker), listing, ProxyReads(context)
+    owners = Management(context, tracker), listing, ProxyReads(context), SharedServices(context)
     routines = {"peering status": listing.announce_changes}
     return Subsystem(
         [endpoint for owner in owners for endpoint in owner.endpoints()],

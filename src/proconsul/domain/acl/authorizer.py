@@ -43,8 +43,8 @@ UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
 
 Permission: TypeAlias = Literal[
     "acl:read", "acl:write", "agent:read", "agent:write", "intention:read", "intention:write", "key:list",
-    "key:read", "key:write", "mesh:write", "node:read", "node:write", "operator:read", "operator:write",
-    "peering:read", "peering:write", "service:read", "service:write", "session:write",
+    "key:read", "key:write", "mesh:read", "mesh:write", "node:read", "node:write", "operator:read",
+    "operator:write", "peering:read", "peering:write", "service:read", "service:write", "session:write",
 ]  # fmt: skip
 """Each is checked by the method of that name, such as `Authorizer.key_read`."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.requests import PeeredServiceName
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 from proconsul.domain.peering.types import Peering, TrustBundle
@@ -77,3 +78,30 @@ class IndexedPeeredServices(QueryMeta, frozen=True, gc=False):
     """The imported services that have a virtual IP."""
 
     services: list[PeeredServiceName] | None = None
+
+
+class Consumers(GoStruct, frozen=True, gc=False):
+    """The peers that may see a service. Partitions belong to Consul Enterprise, but filters may name them."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    peers: list[str] | None = None
+    partitions: list[str] | None = None
+
+
+class Export(GoStruct, frozen=True, gc=False):
+    service: str = ""
+    consumers: Consumers = Consumers()
+
+
+class Import(GoStruct, frozen=True, gc=False):
+    service: str = ""
+    source_peer: str = ""
+
+
+class IndexedExports(QueryMeta, frozen=True, gc=False):
+    services: list[Export] | None = None
+
+
+class IndexedImports(QueryMeta, frozen=True, gc=False):
+    services: list[Import] | None = None

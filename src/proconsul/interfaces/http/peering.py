@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from functools import partial
 from typing import Any, TypeVar
 
@@ -9,18 +10,23 @@ from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_json
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import requests as pr
 from proconsul.domain.peering.types import Peering, RemoteInfo, StreamStatus
-from proconsul.interfaces.http.api import HandlerResult, HttpApi
+from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.unsupported import empty_list
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import PEERINGS
 from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.util.goquote import go_quote
 
+T = TypeVar("T")
 R = TypeVar("R", pr.GenerateTokenRequest, pr.EstablishRequest)
 
 
@@ -31,7 +37,8 @@ async def generate_token(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request(
             "PeerName is required in the payload when generating a new peering token."
         )
-    return api.json(req, json_view(await api.agent.rpc(methods.PEERING_GENERATE_TOKEN, request)))
+    response = await _if_supported(api.agent.rpc(methods.PEERING_GENERATE_TOKEN, request))
+    return api.json(req, json_view(response))
 
 
 async def establish(api: HttpApi, req: ApiRequest) -> Response:
@@ -40,8 +47,62 @@ async def establish(api: HttpApi, req: ApiRequest) -> Response:
     for field, value in (("PeerName", request.peer_name), ("PeeringToken", request.peering_token)):
         if not value:
             raise bad_request(f"{field} is required in the payload when establishing a peering.")
-    await api.agent.rpc(methods.PEERING_ESTABLISH, request)
+    await _if_supported(api.agent.rpc(methods.PEERING_ESTABLISH, request))
     return api.json(req, {})
+
+
+async def peering(api: HttpApi, req: ApiRequest) -> Response:
+    """GET and DELETE /v1/peering/:name"""
+    if not req.rest:
+        raise bad_request("Must specify a name to fetch.")
+    if req.request.method == "DELETE":
+        request = pr.DeleteRequest(name=req.rest, **api.write_options(req))
+        await _if_supported(api.agent.rpc(methods.PEERING_DELETE, request))
+        return Response(200)
+    out = await _if_supported(api.agent.rpc(methods.PEERING_READ, _query(api, req)))
+    if out.peering is None:
+        raise HttpError(404, f"Peering not found for {go_quote(req.rest)}", api.meta(out))
+    return api.json(req, _view(out.peering), api.meta(out))
+
+
+async def peerings(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/peerings. Tools call it on every cluster, so it is empty if the servers lack peering."""
+
+    def render(out: pr.IndexedPeerings) -> Response:
+        return api.json(req, Rows(out.peerings or [], _view), api.meta(out))
+
+    try:
+        query = api.query(methods.PEERING_LIST, _query(api, req), render, cache=PEERINGS)
+        return await complete(query)
+    except UnknownMethodError:
+        pass
+    return await empty_list(api, req)
+
+
+async def exported_services(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/exported-services"""
+    return await _services(api, req, methods.INTERNAL_LIST_EXPORTS)
+
+
+async def imported_services(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/imported-services"""
+    return await _services(api, req, methods.INTERNAL_LIST_IMPORTS)
+
+
+async def _services(api: HttpApi, req: ApiRequest, method: Method) -> Response:
+    def render(out: pr.IndexedExports | pr.IndexedImports) -> Response:
+        return api.json(req, Rows(out.services or [], json_view), api.meta(out))
+
+    request = DCSpecificRequest(**query_options(req, api.config))
+    return await _if_supported(complete(api.query(method, request, render)))
+
+
+async def _if_supported(call: Awaitable[T]) -> T:
+    try:
+        return await call
+    except UnknownMethodError:
+        reason = "The servers do not know this request about cluster peering: upgrade them first"
+        raise HttpError(501, reason) from None
 
 
 async def _decode(api: HttpApi, req: ApiRequest, type_: type[R]) -> R:
@@ -49,36 +110,6 @@ async def _decode(api: HttpApi, req: ApiRequest, type_: type[R]) -> R:
         given = await api.decode(partial(decode_json, type_=type_), req.request.body)
     datacenter = req.first("dc") or given.datacenter or api.config.datacenter
     return replace(given, datacenter=datacenter, token=api.token(req))
-
-
-def peering(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET and DELETE /v1/peering/:name"""
-    if not req.rest:
-        raise bad_request("Must specify a name to fetch.")
-    if req.request.method == "DELETE":
-        return _delete(api, req)
-
-    def render(out: pr.IndexedPeering) -> Response:
-        if out.peering is None:
-            raise HttpError(404, f"Peering not found for {go_quote(req.rest)}", api.meta(out))
-        return api.json(req, _view(out.peering), api.meta(out))
-
-    return api.query(methods.PEERING_READ, _query(api, req), render)
-
-
-async def _delete(api: HttpApi, req: ApiRequest) -> Response:
-    request = pr.DeleteRequest(name=req.rest, **api.write_options(req))
-    await api.agent.rpc(methods.PEERING_DELETE, request)
-    return Response(200)
-
-
-def peerings(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """GET /v1/peerings"""
-
-    def render(out: pr.IndexedPeerings) -> Response:
-        return api.json(req, Rows(out.peerings or [], _view), api.meta(out))
-
-    return api.query(methods.PEERING_LIST, _query(api, req), render, cache=PEERINGS)
 
 
 def _query(api: HttpApi, req: ApiRequest) -> pr.PeeringQuery:

@@ -224,6 +224,8 @@ def routes() -> dict[str, Route]:
         ("/v1/peering/establish", WRITE, POST, peering.establish),
         ("/v1/peering/", WRITE, ("GET", "DELETE"), peering.peering),
         ("/v1/peerings", ROWS, GET, peering.peerings),
+        ("/v1/exported-services", ROWS, GET, peering.exported_services),
+        ("/v1/imported-services", ROWS, GET, peering.imported_services),
         ("/v1/query", ROWS, ("GET", "POST"), prepared_query.general),
         ("/v1/query/", ROWS, ANY, prepared_query.specific),
         ("/v1/session/create", WRITE, PUT, session.create),

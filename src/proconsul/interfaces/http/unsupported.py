@@ -14,12 +14,10 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc.blocking import wait_s
 from proconsul.settings.limits import BlockingLimits
-from proconsul.util.unsupported import NAMESPACES, PARTITIONS, PEERING, RESOURCE_API, enterprise
+from proconsul.util.unsupported import NAMESPACES, PARTITIONS, RESOURCE_API, enterprise
 
 _AREAS = enterprise("Network areas")
 _LISTS = {
-    "/v1/exported-services": PEERING,
-    "/v1/imported-services": PEERING,
     "/v1/namespaces": NAMESPACES,
     "/v1/partitions": PARTITIONS,
     "/v1/operator/area": _AREAS,

@@ -26,3 +26,5 @@ INTERNAL_EXPORTED_SERVICES = Method("Internal.ExportedPeeredServices",
     o.DCSpecificRequest, pr.IndexedExportedServices)
 INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",
     o.ServiceDumpRequest, IndexedServiceList, accepts_peer=True)
+INTERNAL_LIST_EXPORTS = Method("Internal.ListExports", o.DCSpecificRequest, pr.IndexedExports)
+INTERNAL_LIST_IMPORTS = Method("Internal.ListImports", o.DCSpecificRequest, pr.IndexedImports)

@@ -1,0 +1,1 @@
+"""The commands for cluster peering, and for the services that it shares."""
