@@ -44,6 +44,7 @@ _EXAMPLES = {
     "key": "app/color",
     "kind": "service-defaults",
     "member": "app2",
+    "peer": "acme",
     "method": "ci",
     "name": "web",
     "node": "app1",

@@ -187,6 +187,8 @@ class DocumentedWorld:
             self.admin("DELETE connect/intentions/exact?source=shop&destination=db")
             intention = {"SourceName": "shop", "DestinationName": "db", "Action": "allow"}
             self.admin("POST connect/intentions", intention)
+        elif path.startswith("/v1/peering/:"):
+            self.run("POST /v1/peering/token")
         elif path.startswith("/v1/query"):
             for query in self.admin("GET query"):
                 self.admin(f"DELETE query/{query['ID']}")

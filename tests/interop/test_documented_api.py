@@ -32,6 +32,7 @@ REFUSED_FOR_ANOTHER_REASON = {
     "POST /v1/operator/raft/transfer-leader": "cannot find peer",
     "PUT /v1/agent/force-leave/:member": "No node found",
     "DELETE /v1/operator/machines/services": "was not granted",
+    "POST /v1/peering/establish": "server addresses value is empty",
     "PUT /v1/internal/machine-tokens": "must be a claim",
 }
 """These cannot succeed in this small world. The error shows that the request has passed the ACLs."""

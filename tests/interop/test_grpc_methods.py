@@ -15,9 +15,10 @@ import pytest
 from proconsul.net.stream import StreamError
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.grpc.peering import SERVICE as PEERING
 from proconsul.rpc.grpc.transfer import TRANSFER_LEADER
 from proconsul.server.grpc.messages import NEW_SNAPSHOT
-from proconsul.server.grpc.services import PEERING, SUBSCRIBE
+from proconsul.server.grpc.services import SUBSCRIBE
 from proconsul.testing.certs import TestAuthority
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 from tests.support.grpc_support import GrpcClient, StatusError, connected, message, unbatched
@@ -152,7 +153,9 @@ async def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size
         (SUBSCRIBE, {1: HEALTH, 2: "web", 5: "dc9"}, "2: No path to datacenter"),
         (PEERING + "PeeringList", {}, "2: Permission denied"),
         (PEERING + "TrustBundleListByService", {1: "web"}, "2: Permission denied"),
-        (PEERING + "Establish", {}, "12: .* use WAN federation"),
+        (PEERING + "Establish", {1: "acme"}, "2: Permission denied"),
+        (PEERING + "PeeringDelete", {1: "acme", 2: "other"}, "3: Partitions are"),
+        (PEERING + "PeeringWrite", {}, "12: proconsul does not implement"),
         (TRANSFER_LEADER, {}, "2: Permission denied"),
     ],
 )

@@ -47,7 +47,7 @@ FILES = {
     "old-rules.hcl": 'key "" { policy = "write" }',
     "default.token": "0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f",
     **dict.fromkeys(("web.hcl", "web.service.hcl"), 'kind = "service-defaults"\nname = "web"'),
-    **dict.fromkeys(("job.jwt", "job.token"), "secret"),
+    **dict.fromkeys(("acme.token", "job.jwt", "job.token"), "secret"),
     "web-keys.json": "[]",
     "web.json": '{"service": {"name": "web", "port": 80}}',
     **dict.fromkeys(("one.json", "two.json"), '{"SourceName": "a", "DestinationName": "b"}'),

@@ -109,7 +109,6 @@ def test_a_tls_port_is_served_with_a_certificate_only(port: str) -> None:
             "built-in provider",
         ),
         ('license_path = "/etc/consul.d/license.hclic"', "license_path", "no licence is needed"),
-        ("peering { enabled = true }", "peering", "not by cluster peering"),
         ('raft_logstore { backend = "wal" }', "raft_logstore", "a store of its own"),
         ('telemetry { "disable_compat_1.9" = true }', "telemetry.disable_compat_1.9", "names"),
         ('autopilot { redundancy_zone_tag = "zone" }', "autopilot.redundancy_zone_tag", "alike"),
@@ -148,16 +147,15 @@ def test_proxy_defaults_of_later_versions_are_taken() -> None:
 
 
 def test_all_settings_without_effect_are_in_one_warning() -> None:
-    (warning,) = agent("read_replica = true\npeering { enabled = true }").warnings
+    (warning,) = agent('read_replica = true\nlicense_path = "a"').warnings
     assert "read_replica (" in warning
-    assert "peering (" in warning
+    assert "license_path (" in warning
 
 
 @pytest.mark.parametrize(
     "text",
     [
         "ui = false",
-        "peering { enabled = false }",
         'ui_config { enabled = false content_path = "/x/" }',
         'audit { enabled = false sink "a" { type = "file" } }',
         'auto_config { enabled = false intro_token = "t" }',
