@@ -116,14 +116,15 @@ class Access:
     async def require_agent_write(self, token: str) -> None:
         (await self.authorizer(token)).require("agent:write", self._node)
 
-    async def require_federation_read(self, token: str) -> None:
-        """Requires `operator:read` or the agent's master token.
+    async def require_federation_read(self, token: str) -> Authorizer:
+        """Requires `operator:read` or the agent's master token. Returns what the report may show.
 
         The report is needed most when the primary datacenter is out of reach. Other tokens may be unknown
         then.
         """
-        if not self._tokens.is_agent_master(token):
-            await self.require_operator_read(token)
+        if self._tokens.is_agent_master(token):
+            return EVERYTHING
+        return await self.require_operator_read(token)
 
     async def require_operator_read(self, token: str) -> Authorizer:
         """Returns the token's permissions. Raises a `PermissionDeniedError` that names the missing rule."""

@@ -36,6 +36,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
+from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
@@ -298,7 +299,7 @@ class Agent:
             return
         identity, cause = self.settings.identity, ""
         with suppress(ProconsulError):  # only servers make the report
-            rows = (await self.core.federation_status(token)).datacenters
+            rows = (await self.core.federation_status(token, NOBODY)).datacenters
             cause = "".join(f" ({row.cause})" for row in rows if row.primary and row.cause)
         raise PermissionDeniedError(
             f"no token can be checked, because the servers of {identity.primary_datacenter} are not "
@@ -311,8 +312,8 @@ class Agent:
     async def federation_status(self, token: str) -> FederationStatus:
         """Returns the state of the federation. Raises `DefinitionError` on clients."""
         await self.require_verifiable(token)
-        await self.access.require_federation_read(token)
-        report = await self.core.federation_status(token)
+        authorizer = await self.access.require_federation_read(token)
+        report = await self.core.federation_status(token, authorizer)
         return replace(report, certificates=self.certificates.report())
 
     async def reload(self, token: str) -> None:

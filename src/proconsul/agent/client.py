@@ -26,6 +26,7 @@ from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.domain.federation.promotion import RolesRequest
@@ -345,7 +346,7 @@ class ClientCore:
         """The certificate between agents."""
         return agent_certificate(self.tls)
 
-    async def federation_status(self, _token: str) -> FederationStatus:
+    async def federation_status(self, _token: str, _authorizer: Authorizer) -> FederationStatus:
         """Always raises `DefinitionError`: only servers federate."""
         raise DefinitionError(
             "federation status is known to servers alone: ask a server's HTTP address"

@@ -14,6 +14,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use
 from proconsul.cluster.router import Router
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
@@ -122,7 +123,7 @@ class AgentCore(Protocol):
         """The certificates that the core uses."""
         ...
 
-    async def federation_status(self, token: str, /) -> FederationStatus:
+    async def federation_status(self, token: str, authorizer: Authorizer, /) -> FederationStatus:
         """The state of the federation, for `federation status`. Raises `DefinitionError` on clients."""
         ...
 

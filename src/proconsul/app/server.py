@@ -33,6 +33,7 @@ from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
 from proconsul.net.tls_config import TlsContexts
 from proconsul.peering.restore import peering_amendment
+from proconsul.peering.status.reporter import PeeringReporter
 from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
@@ -190,6 +191,9 @@ class Server:
             self.federation.dialer.for_probes() if self.federation else self._direct,
             self.role_exchange,
             self.wan.keyring if self.wan else None,
+        )
+        self.peering_reporter = PeeringReporter(
+            self.context, self.peer_streams, self.routes, network.router
         )
         self.status_reporter = StatusReporter(
             self.context,

@@ -12,6 +12,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.app.server import Server
 from proconsul.config.reload import with_reloaded
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SERF_CHECK_ID
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.gossip.pool import PoolEvent
@@ -19,6 +20,7 @@ from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.config import ServerConfig
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
@@ -113,6 +115,10 @@ class ServerCore:
         identity, connect = self.server.config.identity, self.server.store.connect
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
-    async def federation_status(self, token: str) -> FederationStatus:
-        """Ask all datacenters how they are, for at most `STATUS_S`."""
-        return await self.server.status_reporter.report(token)
+    async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
+        """Ask all datacenters how they are, for at most `STATUS_S`, and diagnose the peerings."""
+        report, peering = await gather_in_order(
+            self.server.status_reporter.report(token),
+            self.server.peering_reporter.report(token, authorizer),
+        )
+        return report.with_peering(peering)

@@ -22,6 +22,7 @@ from proconsul.federation.primary.removal.endpoints import removal
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
+from proconsul.federation.status.history.peers import PeerRecorder
 from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.mesh.ca.endpoints import certificate_authority
@@ -81,6 +82,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)
     )
     recorder = Recorder(context, network, server.routes)
+    peers = PeerRecorder(context, server.routes, server.peering_reporter)
     names = ServiceNames(context, network.router, server.routes, server.role_exchange, recorder)
     return [
         promotion(context, promotions, planner, server.role_exchange),
@@ -88,7 +90,8 @@ def subsystems(server: Server) -> list[Subsystem]:
         removal(context, network.gossip, server.role_exchange),
         relays(context, network.gossip),
         machines(context, server.raft, network, server.acl, server.membership_exchange),
-        history(context, relay, server.acl, recorder, names),
+        history(context, relay, server.acl, recorder, peers, names),
+        server.peering_reporter.subsystem(),
         replication(context, replicators),
         gossip_keys(context, server.lan, server.routes),
         server.recovery_gate.subsystem(),

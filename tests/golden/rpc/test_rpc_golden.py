@@ -35,6 +35,8 @@ ELSEWHERE = {
     "Subscription.Poll",
     "Status.DialBack",
     "Status.Inspect",
+    "Status.PeerStreams",
+    "Internal.PeeringStatus",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
     "Catalog.VirtualIPForService",

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.reports import decode_report, failing_part, topology_lines
+from proconsul.cli.reports import decode_report, failing_part, printable, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -18,6 +18,7 @@ from proconsul.federation.status.status_report import (
     GatewayRow,
     ReplicationRow,
 )
+from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
 
 _DASH = "-"
 
@@ -28,7 +29,8 @@ def show(parsed: Parsed) -> int:
     the way fails, why, what to do about it, and which services are affected.
     The exit status is 0 if all are reachable in both directions, their servers advance,
     replicate and agree on the primary, and the clocks, certificates and tokens of all
-    listed machines are right. It is 1 otherwise, and 2 if the agent did not answer.
+    listed machines are right, and all cluster peerings work. It is 1 otherwise, and 2 if
+    the agent did not answer.
 
     $ proconsul federation status
     $ proconsul federation status -json
@@ -83,6 +85,38 @@ def render(report: FederationStatus) -> Iterator[str]:
             fault: name for fault, name in explained_under.items() if name != row.datacenter
         }
         yield from _details(row, elsewhere)
+    if report.peering:
+        yield from _peers(report.peering)
+
+
+def _peers(report: PeeringReport) -> Iterator[str]:
+    head = ["Peer", "Works", "Our role", "Stream", "Imported", "Exported"]
+    verdicts = {"works": "yes", DEGRADED: "with warnings", "fails": "NO"}
+    rows = [
+        [
+            printable(peer.name),
+            verdicts.get(peer.health, "UNKNOWN"),
+            peer.role,
+            ("up" if peer.connected else "down" if peer.health == "fails" else _DASH)
+            + (f" since {peer.since}" if peer.since else ""),
+            str(len(peer.imported)),
+            str(len(peer.exported)),
+        ]
+        for peer in report.peers
+    ]
+    if rows:
+        yield f"\n{columnize([head, *rows])}"
+    groups = [(f"Peer {peer.name}", peer.problems) for peer in report.peers]
+    for title, problems in (*groups, ("Peering", report.problems)):
+        if problems:
+            yield f"\n{printable(title)}:"
+            yield from map(_peer_problem, problems)
+
+
+def _peer_problem(problem: PeerProblem) -> str:
+    label = "WARNING" if problem.health == DEGRADED else f"{problem.part} {problem.health}"
+    remedy = printable(problem.remedy).replace(". If ", ".\n    If ")
+    return f"  {label} ({problem.cause}): {printable(problem.reason)}\n  what to do: {remedy}"
 
 
 def _places_of_faults(rows: Sequence[DatacenterRow], relays: Sequence[str]) -> dict[str, str]:

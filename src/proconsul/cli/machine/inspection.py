@@ -26,6 +26,7 @@ from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.overview.server_rows import Overview
 from proconsul.federation.status.status_report import FederationStatus
+from proconsul.peering.status.report import DEGRADED
 from proconsul.pki.certificates import facts_of
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration
@@ -300,8 +301,16 @@ class Inspection:
                 yield Finding(
                     subject, reason or f"works, {row.round_trip_ms or 0:.0f} ms", reason and remedy
                 )
-        if not (report.healthy or any(causes)):
+        if report.replication and report.replication.problems and not any(causes):
             yield Finding("Replication", "not in sync with the primary", remedy)
+        for peer in report.peering.peers if report.peering else ():
+            fault = next((row for row in peer.problems if row.health != DEGRADED), None)
+            state = ", ".join(["works", *(f"but {row.reason}" for row in peer.problems[:1])])
+            if not (fault or peer.connected):
+                state = "is being deleted"
+            yield Finding(
+                f"Peer {peer.name}", fault.reason if fault else state, fault.remedy if fault else ""
+            )
 
     def _links_of_client(self) -> Iterator[Finding]:
         for name in sorted(set(self._get("/v1/catalog/datacenters")) - {self._config.datacenter}):

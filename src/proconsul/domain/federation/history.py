@@ -20,9 +20,11 @@ TRACK_EVENTS_MAX = 200
 """The limit for one track, so that a flapping link does not evict the history of the others."""
 
 LINK, LEADER, SERVER, GATEWAY, PRIMARY = "link", "leader", "server", "gateway", "primary"
+PEER, BUNDLE = "peer", "bundle"
+"""The stream of a peering, whose detail is the cause of a failure, and a digest of its trust bundle."""
 START = "start"
 """The kind of event that a server records when it starts. It has observed nothing since its last event."""
-WORKS, FAILS, REMOVED = "works", "fails", "removed"
+WORKS, FAILS, REMOVED, PENDING = "works", "fails", "removed", "pending"
 
 UnixSeconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e11)]
 Track: TypeAlias = tuple[str, str, str]
@@ -53,6 +55,8 @@ class ServerHistory(GoStruct, frozen=True):
     promotions: list[Change]
     last_seen: dict[str, UnixSeconds]
     """When each other datacenter last responded, in Unix seconds."""
+    peer_changes: list[Change] = field(default_factory=list)
+    """They are apart from `changes`, because older agents would show them as something else."""
 
 
 class NameList(GoStruct, frozen=True):

@@ -17,8 +17,9 @@ from proconsul.domain.base import ReportRecord
 
 WAN_ADDRESS, LAN_ADDRESS = "<WAN address>:<port>", "<LAN address>:<port>"
 SECRET, SECRET_FILE = "<SecretID>", "<file with the SecretID>"
-_PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE
-"""The arguments that only the operator knows. `SECRET` is printed by the preceding step."""
+OUR_NAME, PEERING_TOKEN = "<its name for us>", "<token>"
+_PLACEHOLDERS = WAN_ADDRESS, LAN_ADDRESS, SECRET, SECRET_FILE, OUR_NAME, PEERING_TOKEN
+"""The arguments that only the operator knows. `SECRET` and the token are printed by the preceding step."""
 NO_HELP, GONE = "that does not help", "it is gone for good"
 """The conditions of a second attempt, and of giving up a machine or a datacenter."""
 UNHEARD = "this datacenter has not reached the others since it was set up from a snapshot"
@@ -46,6 +47,7 @@ class Action(StrEnum):
     ALLOW_TCP = "allow-tcp"
     RESTORE = "restore"
     RESTORE_ANEW = "restore-anew"
+    EXTEND_ENTRY = "extend-entry"
     WAIT = "wait"
     INVESTIGATE = "investigate"
 
@@ -87,6 +89,8 @@ _TEXTS: dict[str, str] = {
     Action.RESTORE: "restore {datacenter} from a snapshot (docs/how-to/runbooks/lost-datacenter.md)",
     Action.RESTORE_ANEW: "erase the data directories of the servers of {datacenter}, and restore it from a "
     "later snapshot, or else with an invitation (docs/how-to/runbooks/lost-datacenter.md)",
+    Action.EXTEND_ENTRY: "in {datacenter}, add `{argv[3]}` to the {argv[2]} of the {argv[0]} entry "
+    "{argv[1]} with `proconsul config write`",
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }
@@ -128,11 +132,13 @@ class Step(ReportRecord, frozen=True):
     note: str = ""
     namespace: str = ""
     """The Kubernetes namespace if the step concerns pods."""
+    peer: str = ""
+    """Our name for the peer whose operator takes the step. It takes the place of `datacenter`."""
 
     @property
     def text(self) -> str:
         """The step as a clause. Names come from registrations, so commands are quoted for the shell."""
-        datacenter = self.datacenter or "the primary"
+        datacenter = f"the peer {self.peer}" if self.peer else self.datacenter or "the primary"
         words = (word if word in _PLACEHOLDERS else shlex.quote(word) for word in self.argv)
         template = _TEXTS[self.action]
         if self.namespace and self.action in _KUBERNETES_TEXTS:

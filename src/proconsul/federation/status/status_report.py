@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.enrolment.held_certificates import CertificateRow
@@ -24,10 +25,11 @@ from proconsul.federation.status.reports import (
     ServerProbe,
     Status,
 )
+from proconsul.peering.status.report import PeeringReport
 
 _FIRST = ("datacenter", "node", "address")
 _OPTIONAL = frozenset({*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via"})
-_WITH_RELAYS = "relays", "spokes"
+_IF_USED = "relays", "spokes", "peering", "peer"
 
 
 class WarningRow(Probe, frozen=True):
@@ -112,7 +114,7 @@ class FederationStatus(Status, frozen=True, kw_only=True):
     datacenter: str
     leader: bool
     healthy: bool
-    """True if every datacenter is reachable without problems and findings, and replication works."""
+    """True if every datacenter works without problems and findings, and replication and peers work."""
     route: str
     replication: ReplicationRow | None = None
     """None in the primary."""
@@ -120,6 +122,18 @@ class FederationStatus(Status, frozen=True, kw_only=True):
     certificates: tuple[CertificateRow, ...] = ()
     remedies: tuple[Remedy, ...] = ()
     """The distinct remedies of all failures in the report."""
+    peering: PeeringReport | None = None
+    """None if this datacenter neither has nor names peers."""
+
+    def with_peering(self, peering: PeeringReport) -> FederationStatus:
+        """Returns the report with the peerings, whose warnings do not make it unhealthy."""
+        if peering == PeeringReport():
+            return self
+        faults = [problem.steps for problem in peering.faults()]
+        remedies = tuple(dict.fromkeys((*self.remedies, *faults)))
+        return replace(
+            self, peering=peering, healthy=self.healthy and not faults, remedies=remedies
+        )
 
     def all_remedies(self) -> Iterator[Remedy]:
         """Yields the remedies of the rows, those of our own datacenter first."""
@@ -137,7 +151,7 @@ def public_json(value: object) -> Any:
         return [public_json(item) for item in value]
     if not isinstance(value, Struct):
         return value
-    optional = _OPTIONAL - _required(value) if isinstance(value, Probe) else _WITH_RELAYS
+    optional = _OPTIONAL - _required(value) if isinstance(value, Probe) else _IF_USED
     names = zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
     return {
         key: public_json(item)

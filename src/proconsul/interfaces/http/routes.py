@@ -214,6 +214,7 @@ def routes() -> dict[str, Route]:
         ("/v1/internal/federation/impact", ROWS, GET, _of_inventory("impact")),
         ("/v1/internal/federation/test", ROWS, GET, probes.path),
         ("/v1/internal/federation-status", EVERYBODY, GET, federation.status),
+        ("/v1/internal/peering-status", ROWS, GET, probes.peering_status),
         ("/v1/internal/mesh/why", ROWS, GET, mesh_why.why),
         ("/v1/internal/federation/services", ROWS, GET, ui.services_everywhere),
         ("/v1/internal/federation/calls", ROWS, GET, _of_inventory("calls")),

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from proconsul.domain import options as o
 from proconsul.domain.catalog.types import IndexedServiceList
+from proconsul.domain.federation.states import InspectRequest, ServerReport
 from proconsul.domain.peering import requests as pr
-from proconsul.rpc.table import Method, Owner, write
+from proconsul.rpc.table import Access, Method, Owner, Routing, write
 
 # fmt: off
 PEERING_GENERATE_TOKEN = write("Peering.GenerateToken", pr.GenerateTokenRequest, pr.GenerateTokenResponse,
@@ -28,3 +29,10 @@ INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",
     o.ServiceDumpRequest, IndexedServiceList, accepts_peer=True)
 INTERNAL_LIST_EXPORTS = Method("Internal.ListExports", o.DCSpecificRequest, pr.IndexedExports)
 INTERNAL_LIST_IMPORTS = Method("Internal.ListImports", o.DCSpecificRequest, pr.IndexedImports)
+
+
+# Consul has neither. Any server diagnoses the peerings, and asks the leader only about the streams.
+INTERNAL_PEERING_STATUS = Method("Internal.PeeringStatus", o.DCSpecificRequest, ServerReport,
+    Routing.DATACENTER, is_synchronous=False)
+STATUS_PEER_STREAMS = Method("Status.PeerStreams", InspectRequest, ServerReport, Routing.HERE,
+    access=Access.SERVERS, is_rate_limited=False)

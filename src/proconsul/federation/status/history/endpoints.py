@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.federation import history as h
-from proconsul.domain.federation.states import ServerReport
+from proconsul.domain.federation.states import ServerReport, ServerReportRequest
 from proconsul.domain.golang.json import to_json
 from proconsul.federation.status.endpoints import ReportRelay
+from proconsul.federation.status.history.peers import PeerRecorder
 from proconsul.federation.status.history.recorder import SAMPLE_S, Recorder
 from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.rpc import methods
@@ -25,12 +28,18 @@ def history(
     relay: ReportRelay,
     tokens: TokenResolver,
     recorder: Recorder,
+    peers: PeerRecorder,
     names: ServiceNames,
 ) -> Subsystem:
     """Returns the endpoints, and the loops that every server runs."""
 
-    async def make_report() -> ServerReport:  # noqa: ASYNC124 - it runs as a task
-        return ServerReport(to_json(recorder.report()).decode())
+    async def make_report(with_peers: bool) -> ServerReport:  # noqa: ASYNC124 - it runs as a task
+        found = replace(recorder.report(), peer_changes=peers.changes if with_peers else [])
+        return ServerReport(to_json(found).decode())
+
+    async def report(request: ServerReportRequest, call: Call) -> ServerReport:
+        own = reports[call.authorizer.peering_read()]
+        return await relay.answer(methods.FEDERATION_HISTORY, own, request, call)
 
     async def last_known(request: h.LastKnownRequest, _call: Call) -> h.LastKnown:
         """Filters the names as their own datacenter would. The list of datacenters needs no permission."""
@@ -44,13 +53,15 @@ def history(
             )
         return h.LastKnown(dict(recorder.last_seen), visible)
 
-    report = SingleFlight.of_task("history", make_report, context.spawn, SAMPLE_S)
-    method = methods.FEDERATION_HISTORY
+    reports = {
+        shown: SingleFlight.of_task("history", partial(make_report, shown), context.spawn, SAMPLE_S)
+        for shown in (False, True)
+    }
     return Subsystem(
         [
-            Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, report)),
+            Endpoint(methods.FEDERATION_HISTORY, Cost.EVERYBODY, report),
             Endpoint(methods.FEDERATION_LAST_KNOWN, Cost.ROWS, last_known),
             Endpoint(methods.FEDERATION_SERVICE_NAMES, Cost.ROWS, names.respond),
         ],
-        loops={"history": recorder.run, "service-names": names.run},
+        loops={"history": recorder.run, "peer-history": peers.run, "service-names": names.run},
     )

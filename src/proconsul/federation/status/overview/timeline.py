@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -86,7 +87,12 @@ def _compose(
 
 
 def _merged(histories: Sequence[h.ServerHistory]) -> list[h.Change]:
-    return h.merge({history.node: history.changes for history in histories})
+    return h.merge(
+        {
+            row.node: list(heapq.merge(row.changes, row.peer_changes, key=lambda c: c.unix_s))
+            for row in histories
+        }
+    )
 
 
 def _time(unix_s: float) -> str:

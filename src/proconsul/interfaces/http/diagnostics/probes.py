@@ -1,9 +1,10 @@
-"""The matrix, the history, the path test and the overview of servers (docs/reference/federation-api.md)."""
+"""The matrix, the history, the path test, and the reports on servers and peers."""
 
 from __future__ import annotations
 
-from msgspec import UNSET
+from msgspec import UNSET, json
 
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.errors import refused
@@ -11,6 +12,7 @@ from proconsul.interfaces.http.json_body import Rows, report_as_rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.runtime.workers import load
 
 
@@ -46,6 +48,13 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
         found = await viewer.timeline
     tree = {"Now": found.now, "Datacenters": Rows(found.datacenters), "Events": Rows(found.events)}
     return api.json(req, tree)
+
+
+async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/internal/peering-status[?dc=]"""
+    request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
+    report = await api.agent.rpc(methods.INTERNAL_PEERING_STATUS, request)
+    return api.json(req, json.decode(report.document))
 
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:

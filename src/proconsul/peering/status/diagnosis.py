@@ -1,0 +1,174 @@
+"""Diagnoses one peering from its stream, its trust bundle and its services. There is no I/O here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    OUR_NAME,
+    investigate,
+    provided,
+    run,
+    wait,
+)
+from proconsul.peering.status import remedies
+from proconsul.peering.status.facts import Connection, Home, Services, Trust
+from proconsul.peering.status.report import (
+    Finding,
+    PeerProblem,
+    PeerRow,
+    listed,
+    quoted,
+    worst_health,
+)
+from proconsul.peering.status.streams import stream_problem
+from proconsul.peering.tracker import StreamRecord, printable
+from proconsul.util.clock import rfc3339
+from proconsul.util.gocase import go_lower
+
+CALLER = "<its service>"
+"""Stands for the peer's service in an intention, since we do not know its callers."""
+
+
+def diagnose(home: Home, connection: Connection, trust: Trust, services: Services) -> PeerRow:
+    """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
+    peering, stream = connection.peering, connection.stream or StreamRecord()
+    problems = list(filter(None, [stream_problem(home, connection)]))
+    if not peering.has_ended:
+        problems += _of_trust(home, peering.name, trust, stream)
+        problems += _of_refusals(peering.name, stream)
+        problems += _of_exports(home, peering.name, services)
+        if stream.is_connected:  # otherwise the imports are missing or old because of the stream
+            problems += _of_imports(peering.name, services)
+    return PeerRow(
+        name=peering.name,
+        health=worst_health(problems),
+        role="dialer" if peering.is_dialer else "acceptor",
+        connected=stream.is_connected,
+        since=rfc3339(stream.since_ns / 1e9),
+        last_heartbeat=rfc3339(stream.last_heartbeat_ns / 1e9),
+        addresses=tuple(map(printable, peering.addresses)),
+        trust_domain=printable(trust.domain),
+        imported=tuple(map(printable, services.imported)),
+        exported=tuple(services.exported),
+        problems=tuple(problems),
+    )
+
+
+def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[PeerProblem]:
+    """Yields a warning if `exported-services` has these consumers, for which there are no peerings."""
+    if names:
+        yield Finding.UNKNOWN_PEER.problem(
+            f"exported-services names peers that {datacenter} does not have: {listed(names)}",
+            investigate("correct the entry, in which the case of letters matters")
+            + provided(
+                "the peering is yet to be made",
+                remedies.new_token(datacenter, names[0], is_dialer=False),
+            ),
+        )
+
+
+def _of_trust(home: Home, peer: str, trust: Trust, stream: StreamRecord) -> Iterator[PeerProblem]:
+    by_stream = investigate("bring the stream back, which carries the roots in both directions")
+    if trust.refusal:
+        yield Finding.BUNDLE_REFUSED.problem(
+            f"proxies do not trust the peer's bundle, because {trust.refusal}",
+            investigate("the peer needs a mesh CA of its own, and not a copy of another cluster's")
+            + provided("it cannot have one", remedies.delete(home.datacenter, peer)),
+        )
+    elif trust.domain and trust.expires_s <= home.now_s:
+        rotate = remedies.at_peer(peer, investigate("the peer has to rotate the root of its mesh"))
+        yield Finding.BUNDLE_EXPIRED.problem(
+            "the trust bundle is out of date: it has no root that is still valid",
+            rotate if stream.is_connected else by_stream,
+        )
+    elif not trust.domain and stream.is_connected:
+        yield Finding.BUNDLE_MISSING.problem(
+            "we have no trust bundle of the peer, so calls fail in both directions",
+            wait("it is sent when the stream begins") + provided(NO_HELP, remedies.ask_peer(peer)),
+        )
+    if trust.domain and not stream.is_connected and 0 < stream.since_ns < home.rotated_ns:
+        yield Finding.ROOTS_NOT_SENT.problem(
+            "the peer's trust bundle of us is out of date: our CA got a new root while the stream was"
+            " down. Calls work only while the old root cross-signs the new one",
+            by_stream,
+        )
+
+
+def _of_refusals(peer: str, stream: StreamRecord) -> Iterator[PeerProblem]:
+    if stream.refused_imports:
+        yield Finding.IMPORT_REFUSED.problem(
+            f"we refuse what the peer sends for {_refusals(stream.refused_imports)}",
+            investigate(f"the peer {peer} has to correct this, or export less"),
+        )
+    if stream.refused_exports:
+        yield Finding.EXPORT_REFUSED.problem(
+            f"the peer refuses what we send for {_refusals(stream.refused_exports)}",
+            investigate("correct this, or export less")
+            + provided(NO_HELP, remedies.ask_peer(peer)),
+        )
+
+
+def _refusals(reasons: Mapping[str, str]) -> str:
+    name, reason = min(reasons.items())
+    others = f" and {len(reasons) - 1} more" if len(reasons) > 1 else ""
+    return f"{quoted(name)}{others}: {quoted(reason)}"
+
+
+def _of_exports(home: Home, peer: str, services: Services) -> Iterator[PeerProblem]:
+    here = home.datacenter
+    if services.offered and not home.healthy_gateways:
+        yield Finding.NO_GATEWAY.problem(
+            f"{here} has no healthy mesh gateway, so the peer cannot call {listed(services.offered)}",
+            remedies.start_gateway(here, is_registered=bool(home.gateways)),
+        )
+    if names := services.bad_chains:
+        yield Finding.BAD_CHAIN.problem(
+            f"the peer cannot call {listed(names)}: the discovery chain does not compile, or leads to"
+            " the servers",
+            run(here, "config", "read", "-kind", "service-resolver", "-name", names[0])
+            + investigate("correct that entry, or the router or splitter of the same name"),
+        )
+    if names := services.closed:
+        yield Finding.NO_INTENTION.problem(
+            f"no intention allows any service of the peer to call {listed(names)}",
+            remedies.allow(here, CALLER, peer, names[0]),
+        )
+    if names := services.intended:
+        yield Finding.NOT_EXPORTED.problem(
+            f"intentions allow the peer to call services that are not exported to it: {listed(names)}",
+            remedies.export(here, names[0], peer),
+        )
+
+
+def _of_imports(peer: str, services: Services) -> Iterator[PeerProblem]:
+    imported, reachable = (
+        set(map(go_lower, names)) for names in (services.imported, services.reachable)
+    )
+    if names := [name for name in services.called if go_lower(name) not in imported]:
+        yield Finding.NOT_IMPORTED.problem(
+            f"upstreams or resolvers name services that the peer does not export to us: {listed(names)}",
+            remedies.at_peer(peer, remedies.export("", names[0], OUR_NAME)),
+        )
+    unreachable = imported - reachable
+    if names := [name for name in services.called if go_lower(name) in unreachable]:
+        yield no_peer_gateway(peer, names)
+    elif imported and not reachable:
+        yield Finding.ONLY_DISCOVERY.problem(
+            "the imported services can be discovered, but none has a healthy mesh endpoint",
+            provided("they are to be called through the mesh", remedies.ask_peer(peer)),
+        )
+
+
+def no_peer_gateway(peer: str, names: Sequence[str]) -> PeerProblem:
+    """Returns the problem of imported services without a healthy mesh endpoint."""
+    return Finding.NO_PEER_GATEWAY.problem(
+        f"the peer exports {listed(names)} without a healthy mesh endpoint: it has no working mesh"
+        " gateway, or no sidecar for the service",
+        remedies.ask_peer(peer)
+        + provided(
+            "it has no mesh gateway",
+            remedies.at_peer(peer, remedies.start_gateway("", is_registered=False)),
+        ),
+    )

@@ -1,0 +1,205 @@
+"""Reads from the state what the diagnosis of a peering needs. The leader adds what it knows of the stream."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.types import CONNECT_PROXY, TYPICAL, connect_target
+from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
+from proconsul.domain.mesh.requests import IntentionMatchEntry
+from proconsul.domain.mesh.rules import grant_of, health_of
+from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
+from proconsul.domain.peering.types import Peering, TrustBundle
+from proconsul.peering.addresses import advertised_addresses, through_gateways
+from proconsul.peering.tracker import StreamRecord
+from proconsul.pki.certificates import facts_of
+from proconsul.state.store import Store
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps
+
+_CHAIN_KINDS = kinds.SERVICE_ROUTER, kinds.SERVICE_SPLITTER, kinds.SERVICE_RESOLVER
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """Our side of all peerings."""
+
+    datacenter: str
+    now_s: float
+    gateways: int = 0
+    healthy_gateways: int = 0
+    through_gateways: bool = False
+    addresses: Sequence[str] = ()
+    """Where peers should dial us."""
+    rotated_ns: int = 0
+    """When the mesh's CA last got a new root."""
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """The stream of one peering. `stream` is None if the leader has not reported."""
+
+    peering: Peering
+    stream: StreamRecord | None
+    has_token: bool = False
+    """True while the acceptor has a token that can be used."""
+    has_secret: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Trust:
+    """The peer's trust bundle. `domain` is empty if there is none."""
+
+    domain: str = ""
+    refusal: str = ""
+    expires_s: float = 0.0
+    """When the last of its roots expires."""
+
+
+@dataclass(slots=True)
+class Services:
+    """Sorted names. Intentions and upstreams count only if the token may read them."""
+
+    imported: list[str] = field(default_factory=list)
+    reachable: list[str] = field(default_factory=list)
+    """The imported services that have a healthy mesh endpoint."""
+    called: list[str] = field(default_factory=list)
+    """The peer's services that our upstreams, redirects and failover targets name."""
+    exported: list[str] = field(default_factory=list)
+    offered: list[str] = field(default_factory=list)
+    """The exported services that the peer can call through our gateways."""
+    bad_chains: list[str] = field(default_factory=list)
+    closed: list[str] = field(default_factory=list)
+    """The targets of the offered services that admit no service of the peer."""
+    intended: list[str] = field(default_factory=list)
+    """Our services that have an intention for the peer, but to which no export leads."""
+
+
+def read_home(store: Store, datacenter: str, now_s: float) -> Home:
+    gateways, roots = store.catalog.mesh_gateways().value, store.connect.roots().value
+    return Home(
+        datacenter,
+        now_s,
+        len(gateways),
+        sum(health_of(gateway)[0] for gateway in gateways),
+        through_gateways(store).value,
+        advertised_addresses(store).value,
+        max((root.rotated_out_ns for root in roots if not root.active), default=0),
+    )
+
+
+def read_connection(store: Store, peering: Peering, stream: StreamRecord | None) -> Connection:
+    secrets = store.peerings.secrets(peering.id)
+    return Connection(peering, stream, bool(secrets.establishment), bool(secrets.stream))
+
+
+def read_trust(store: Store, peer: str) -> Trust:
+    """Applies the rule by which proxies choose the bundles that they trust."""
+    bundle, config = store.peerings.bundle(peer).value, store.connect.config().value
+    if bundle is None:
+        return Trust()
+    own = [SigningId(config.cluster_id).host] if config else []
+    trusted = trusted_bundles(store.peerings.bundles().value, own)
+    refusal = "" if bundle in trusted else bundle_problem(bundle, own, trusted)
+    return Trust(bundle.trust_domain or "?", refusal, max(_expiries_s(bundle), default=0.0))
+
+
+def _expiries_s(bundle: TrustBundle) -> Iterator[float]:
+    for pem in bundle.root_pems or ():
+        with suppress(ProconsulError):  # a leader of Consul stores any string
+            yield facts_of(pem).validity.ends_s
+
+
+class ServiceReader:
+    """Reads the services of each peering for one token."""
+
+    def __init__(
+        self, store: Store, datacenter: str, authorizer: Authorizer, *, default_allows: bool
+    ) -> None:
+        self._store, self._datacenter = store, datacenter
+        self._authorizer, self._default_allows = authorizer, default_allows
+
+    def called(self) -> Steps[dict[str, set[str]]]:
+        """Returns the services that our configuration names, by peer."""
+        found: dict[str, set[str]] = {}
+        for row in (yield from self._store.catalog.service_dump(CONNECT_PROXY)).value:
+            proxy = row.service.proxy
+            for upstream in proxy.upstreams or ():
+                if (peer := upstream.destination_peer) and self._authorizer.service_read(
+                    proxy.destination_service_name
+                ):
+                    found.setdefault(go_lower(peer), set()).add(upstream.destination_name)
+            yield
+        for entry in self._store.config_entries.all(kinds.SERVICE_RESOLVER).value:
+            if isinstance(entry, kinds.ServiceResolverConfigEntry) and entry.can_read(
+                self._authorizer
+            ):
+                failovers = (entry.failover or {}).values()
+                for to in (
+                    entry.redirect,
+                    *(to for rule in failovers for to in rule.targets or ()),
+                ):
+                    if to and to.peer:
+                        found.setdefault(go_lower(to.peer), set()).add(to.service or entry.name)
+            yield
+        return found
+
+    def read(self, connection: Connection, called: set[str]) -> Steps[Services]:
+        """`called` are the services of this peer that our configuration names."""
+        found, peer = Services(called=sorted(called)), connection.peering.name
+        imported = set(connection.stream.imported if connection.stream else ())
+        reachable = set[str]()
+        for row in (yield from self._store.catalog_of(peer).service_dump()).value:
+            name = row.service.proxy.destination_service_name or row.service.service
+            imported.add(name)
+            if row.service.kind != TYPICAL and connect_target(row.service) and health_of(row)[0]:
+                reachable.add(name)
+            yield
+        found.imported, found.reachable = sorted(imported), sorted(reachable)
+        yield from self._add_exports(found, peer)
+        return found
+
+    def _add_exports(self, found: Services, peer: str) -> Steps[None]:
+        exports = (yield from self._store.exports.to_peer(peer, self._datacenter)).value
+        found.exported, found.offered = exports.names, sorted(exports.chains)
+        find, may_read = self._store.config_entries.find, self._authorizer.intention_read
+        found.bad_chains = [
+            name
+            for name in exports.services
+            if name not in exports.chains and any(find(kind, name) for kind in _CHAIN_KINDS)
+        ]
+        targets = {name for chain in exports.chains.values() for name, _ in chain.targets}
+        for name in filter(may_read, sorted(targets)):
+            entry = IntentionMatchEntry(DEFAULT_NAMESPACE, name)
+            matching = yield from self._store.intentions.matching(MATCH_DESTINATION, entry)
+            if not self._admits_any(matching.value, peer):
+                found.closed.append(name)
+        intentions = (yield from self._store.intentions.all()).value.all
+        intended = {
+            row.destination_name
+            for row in intentions
+            if row.source_peer == peer and self._grants(row)
+        }
+        unexported = intended - targets - {kinds.WILDCARD, *exports.names}
+        found.intended = sorted(filter(may_read, unexported))
+
+    def _admits_any(self, intentions: Sequence[Intention], peer: str) -> bool:
+        """The intentions are in the order in which they decide."""
+        denied = set[str]()
+        for intention in intentions:
+            if intention.source_peer == peer and intention.source_name not in denied:
+                if self._grants(intention):
+                    return True
+                if intention.source_name == kinds.WILDCARD:
+                    return False
+                denied.add(intention.source_name)
+        return self._default_allows
+
+    def _grants(self, intention: Intention) -> bool:
+        return bool(grant_of(intention, default_allows=self._default_allows))

@@ -1,0 +1,151 @@
+"""Makes the report on this datacenter's peerings. Any server can, but only the leader knows the streams."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from contextlib import suppress
+
+import msgspec
+
+from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import decode, encode
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.states import InspectRequest, ServerReport
+from proconsul.domain.golang.json import to_json
+from proconsul.domain.mesh.config_entries.exported_services import (
+    EXPORTS_NAME,
+    ExportedServicesConfigEntry,
+)
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering.requests import PeeringQuery
+from proconsul.domain.peering.types import ACTIVE
+from proconsul.peering.status import facts
+from proconsul.peering.status.diagnosis import diagnose, unknown_peers
+from proconsul.peering.status.report import Finding, PeeringReport
+from proconsul.peering.tracker import StreamRecord, StreamTracker
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps
+
+LEADER_S = 1.5
+"""How long a follower waits for the leader. `mesh why` waits 2 s for the whole report."""
+_NEEDS = 'the token needs peering = "read"'
+
+Streams = dict[str, StreamRecord]
+"""By the ID of the peering. Nothing is known about the stream of one that is missing."""
+
+
+class PeeringReporter:
+    """One for each server."""
+
+    def __init__(
+        self, context: ServerContext, tracker: StreamTracker, routes: ServerRoutes, router: Router
+    ) -> None:
+        self._context, self._store = context, context.store
+        self._tracker, self._routes, self._router = tracker, routes, router
+
+    async def report(self, token: str, authorizer: Authorizer) -> PeeringReport:
+        """Returns the report. `authorizer` decides what it shows, and `token` is for a leader of Consul."""
+        has_peerings = bool(self._store.peerings.all().value)
+        if not authorizer.peering_read():
+            remedy = investigate("ask again with such a token")
+            problem = Finding.UNCHECKED.problem(f"peerings were not checked: {_NEEDS}", remedy)
+            return PeeringReport(problems=(problem,) if has_peerings else ())
+        streams = has_peerings and (await self.streams() or await self._listed_streams(token))
+        return await run_steps(self._diagnose(streams or {}, authorizer))
+
+    async def streams(self, *, is_quiet: bool = False) -> Streams:
+        """Returns the leader's records, or none if it does not report. Quiet ones lack the services."""
+        if self._context.is_leader:
+            return self._own_streams(is_quiet=is_quiet)
+        leader = self._routes.leader()
+        meta = leader and self._router.server_at(leader.datacenter, leader.address)
+        if leader and meta and meta.has(Capability.REPORTS) and meta.has(Capability.PEERING):
+            request = methods.STATUS_PEER_STREAMS.name, encode(InspectRequest(is_quiet))
+            deadline = asyncio.get_running_loop().time() + LEADER_S
+            with suppress(ProconsulError, TimeoutError, msgspec.DecodeError):
+                response = decode(await self._routes.send(leader, *request, deadline), ServerReport)
+                return msgspec.json.decode(response.document, type=Streams)
+        return {}
+
+    def _own_streams(self, *, is_quiet: bool) -> Streams:
+        found = {}
+        for peering in self._store.peerings.all().value:
+            record = self._tracker.status(peering.id)
+            record = dataclasses.replace(record, imported=list(record.imported), exported=())
+            if is_quiet:
+                record.imported, record.refused_imports, record.refused_exports = (), {}, {}
+            found[peering.id] = record
+        return found
+
+    async def _listed_streams(self, token: str) -> Streams:
+        """A leader of Consul says which streams are connected, but not why the others are not."""
+        leader = self._routes.leader()
+        meta = leader and self._router.server_at(leader.datacenter, leader.address)
+        if meta and not meta.has(Capability.REPORTS):
+            request = PeeringQuery(datacenter=self._context.datacenter, token=token)
+            with suppress(ProconsulError, TimeoutError):
+                async with asyncio.timeout(LEADER_S):
+                    rows = (await self._context.call(methods.PEERING_LIST, request)).peerings or ()
+                return {
+                    row.id: StreamRecord(
+                        is_connected=True,
+                        imported=(row.stream_status and row.stream_status.imported_services) or (),
+                    )
+                    for row in rows
+                    if row.state == ACTIVE
+                }
+        return {}
+
+    def home(self) -> facts.Home:
+        """Returns our side of all peerings."""
+        return facts.read_home(self._store, self._context.datacenter, self._context.unix_ns() / 1e9)
+
+    def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
+        store, here, rows = self._store, self._context.datacenter, []
+        default_allows = self._context.config.acl.allows_calls_by_default
+        reader = facts.ServiceReader(store, here, authorizer, default_allows=default_allows)
+        if peerings := store.peerings.all().value:
+            home, called = self.home(), (yield from reader.called())
+            for peering in peerings:
+                connection = facts.read_connection(store, peering, streams.get(peering.id))
+                services = yield from reader.read(
+                    connection, called.get(go_lower(peering.name), set())
+                )
+                trust = facts.read_trust(store, peering.name)
+                rows.append(diagnose(home, connection, trust, services))
+        entry = store.config_entries.of_type(ExportedServicesConfigEntry, EXPORTS_NAME).value
+        exported = entry.services if entry and entry.can_read(authorizer) else None
+        consumers = {to.peer for service in exported or () for to in service.consumers or ()}
+        unknown = sorted(consumers - {"", *(peering.name for peering in peerings)})
+        return PeeringReport(tuple(rows), tuple(unknown_peers(here, unknown)))
+
+    def subsystem(self) -> Subsystem:
+        """Returns the endpoint for agents, and the one with which followers ask the leader."""
+
+        async def status(request: DCSpecificRequest, call: Call) -> ServerReport:
+            if not call.authorizer.peering_read():
+                raise PermissionDeniedError(_NEEDS)
+            return ServerReport(to_json(await self.report(request.token, call.authorizer)).decode())
+
+        async def streams(request: InspectRequest, _call: Call) -> ServerReport:  # noqa: ASYNC124 - as all handlers
+            if not self._context.is_leader:
+                raise NoLeaderError
+            return ServerReport(to_json(self._own_streams(is_quiet=request.is_quiet)).decode())
+
+        return Subsystem(
+            [
+                Endpoint(methods.INTERNAL_PEERING_STATUS, Cost.ROWS, status),
+                Endpoint(methods.STATUS_PEER_STREAMS, Cost.ROWS, streams, needs_token=False),
+            ]
+        )

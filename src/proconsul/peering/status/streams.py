@@ -1,0 +1,162 @@
+"""Finds out why a peering has no stream, and what brings it back. There is no I/O here.
+
+Only the dialer learns why its attempts fail. The acceptor sees refused callers, who may be anybody.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    OUR_NAME,
+    Remedy,
+    allow_tcp,
+    investigate,
+    provided,
+    run,
+    wait,
+)
+from proconsul.domain.peering.types import DELETING, TERMINATED
+from proconsul.peering.status import remedies
+from proconsul.peering.status.facts import Connection, Home
+from proconsul.peering.status.report import Finding, PeerProblem, listed, quoted
+from proconsul.peering.tracker import Cause, Failure
+
+_NEEDS_NEW_TOKEN = {
+    Cause.TOKEN_REFUSED: (
+        Finding.TOKEN_REFUSED,
+        "the peer refuses the token: it was used already, or a newer token or a deletion has revoked it",
+    ),
+    Cause.SECRET_REFUSED: (
+        Finding.SECRET_REFUSED,
+        "the peer refuses our secret: one side was restored from a snapshot, or another cluster has"
+        " used a newer token",
+    ),
+    Cause.UNKNOWN_PEERING: (
+        Finding.UNKNOWN_AT_PEER,
+        "the peer does not know this peering: it was deleted there, or lost in a restore",
+    ),
+    Cause.UNTRUSTED: (
+        Finding.UNTRUSTED,
+        "our trust bundle is out of date, or another cluster has the peer's address: the server's"
+        " certificate does not verify",
+    ),
+}
+
+
+def stream_problem(home: Home, connection: Connection) -> PeerProblem | None:
+    """Returns None exactly if the stream is known to be connected."""
+    peering, stream, here = connection.peering, connection.stream, home.datacenter
+    if peering.state == DELETING:
+        return Finding.DELETING.problem(
+            "the peering was deleted here", wait("the leader is removing the imported data")
+        )
+    if peering.state == TERMINATED:
+        remedy = remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer)
+        return Finding.TERMINATED.problem("the peer has deleted the peering", remedy)
+    if stream is None:
+        return Finding.UNCHECKED.problem(
+            f"the leader of {here} did not report on the stream: there is none, or it runs Consul or"
+            " an older proconsul",
+            run(here, "peering", "read", "-name", peering.name),
+        )
+    if stream.is_connected:
+        return None
+    if peering.is_dialer:
+        return _of_dialer(home, connection, stream.failure)
+    return _of_acceptor(home, connection, stream.failure, stream.refused_attempt)
+
+
+def _of_dialer(home: Home, connection: Connection, failure: Failure | None) -> PeerProblem:
+    peer = connection.peering.name
+    renew = remedies.new_token(home.datacenter, peer, is_dialer=True)
+    if failure and failure.cause in _NEEDS_NEW_TOKEN:
+        finding, reason = _NEEDS_NEW_TOKEN[failure.cause]
+        if finding is Finding.UNKNOWN_AT_PEER:  # the peer's new peering has another ID
+            renew += provided("it was deleted on purpose", remedies.delete(home.datacenter, peer))
+        return finding.problem(reason, renew)
+    # The token is not stored, so the leader cannot repeat an exchange that has failed.
+    then = () if connection.has_secret else remedies.establish(home.datacenter, peer)
+    if problem := _without_gateway(home, then):
+        return problem
+    if failure and failure.cause in {Cause.UNREACHABLE, Cause.NO_LOCAL_GATEWAY}:
+        return _unreachable(home, connection, failure, then, renew)
+    if not connection.has_secret:
+        return Finding.NOT_ESTABLISHED.problem("no token has been exchanged for a secret", renew)
+    if failure is None:
+        return Finding.CONNECTING.problem("there is no stream yet", wait("the leader is dialing"))
+    if failure.cause is Cause.NO_LEADER:
+        reason = "the peer's servers respond, but none of them as the leader"
+        return Finding.NO_PEER_LEADER.problem(reason, remedies.ask_peer(peer))
+    return _broken(peer, failure)
+
+
+def _unreachable(
+    home: Home, connection: Connection, failure: Failure, then: Remedy, renew: Remedy
+) -> PeerProblem:
+    """A gateway closes the connection both if it has no route and if the next hop is down."""
+    here, peer = home.datacenter, connection.peering.name
+    addresses = listed([quoted(address) for address in connection.peering.addresses])
+    source, route, of_gateway = f"the servers of {here}", "directly", Remedy()
+    if home.through_gateways:
+        source, route = f"the mesh gateways of {here}", "through our mesh gateways"
+        of_gateway = provided(
+            "our gateway's /clusters lists none of these addresses",
+            investigate('give its token mesh = "write" and peering = "read"'),
+        )
+    return Finding.UNREACHABLE.problem(
+        f"no TLS handshake with the peer succeeds {route}: {quoted(failure.detail)}",
+        allow_tcp(here, source, addresses)
+        + then
+        + of_gateway
+        + provided("the peer's gateways or servers are down", remedies.ask_peer(peer))
+        + provided("the peer has other addresses now", renew),
+    )
+
+
+def _of_acceptor(
+    home: Home, connection: Connection, failure: Failure | None, refused: Failure | None
+) -> PeerProblem:
+    peer = connection.peering.name
+    renew = remedies.new_token(home.datacenter, peer, is_dialer=False)
+    if problem := _without_gateway(home, ()):
+        return problem
+    if refused and refused.cause is Cause.TOKEN_REFUSED:
+        reason = (
+            "a caller has presented a token that was used already, or that a newer one has revoked"
+        )
+        return Finding.TOKEN_REFUSED.problem(reason, renew)
+    if refused:
+        reason = "a caller has presented a wrong secret, as the peer does if one side was restored"
+        return Finding.SECRET_REFUSED.problem(reason, renew)
+    if connection.has_token:
+        use = remedies.at_peer(peer, remedies.establish("", OUR_NAME))
+        return Finding.TOKEN_UNUSED.problem(
+            "the token has not been used yet", use + provided("the token is lost", renew)
+        )
+    if failure and failure.cause is Cause.PROTOCOL:
+        return _broken(peer, failure)
+    if not home.addresses:
+        remedy = investigate(f"set `ports.grpc_tls` on the servers of {home.datacenter}")
+        reason = "no server has a port for peers, so only external addresses of a token can work"
+        return Finding.NO_ADDRESS.problem(reason, remedy + provided(NO_HELP, renew))
+    lost = f"the peer has lost the peering, or dials none of {listed(home.addresses)}"
+    return Finding.NOT_DIALED.problem(
+        "the peer does not connect, and only the peer knows why",
+        remedies.ask_peer(peer) + provided(lost, renew),
+    )
+
+
+def _without_gateway(home: Home, then: Remedy) -> PeerProblem | None:
+    if not home.through_gateways or home.healthy_gateways:
+        return None
+    return Finding.NO_STREAM_GATEWAY.problem(
+        f"PeerThroughMeshGateways is set, but {home.datacenter} has no healthy mesh gateway",
+        remedies.start_gateway(home.datacenter, is_registered=bool(home.gateways)) + then,
+    )
+
+
+def _broken(peer: str, failure: Failure) -> PeerProblem:
+    return Finding.STREAM_BROKEN.problem(
+        f"the stream is down ({failure.cause}): {quoted(failure.detail)}",
+        wait("the dialer connects again") + provided(NO_HELP, remedies.ask_peer(peer)),
+    )
