@@ -48,12 +48,12 @@ def calls(inventory: Inventory, service: str = "") -> CallsReport:
         for route in routes.of_proxies(origin):
             roles = _roles(now, route)
             preferred = {now.place(route, branch[0]) for branch in route.branches}
-            called = {go_lower(route.wanted.name), *(go_lower(place.service) for place in roles)}
+            called = {go_lower(route.wanted.label), *(go_lower(place.service) for place in roles)}
             for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
                     targets = _targets(inventory, source, roles, preferred)
                     found[
-                        ListedCall(source, origin.name, route.wanted.name, route.via, targets)
+                        ListedCall(source, origin.name, route.wanted.label, route.via, targets)
                     ] = None
     rows = sorted(found, key=lambda call: (call.source, call.datacenter, call.destination))
     return CallsReport(rows, inventory.gaps + routes.gaps)

@@ -35,7 +35,8 @@ async def collect(
 
     async def fetch(name: str) -> DatacenterFacts:
         found, request = DatacenterFacts(name), DCSpecificRequest(datacenter=name)
-        dump = await client.call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(datacenter=name))
+        with_imports = ServiceDumpRequest(datacenter=name, peer_name="")
+        dump = await client.call(methods.INTERNAL_SERVICE_DUMP, with_imports)
         kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
         listing = DCSpecificRequest(datacenter=name, kinds=kinds)
         entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
@@ -57,7 +58,8 @@ async def collect(
             with suppress(*FAILURES):  # ACLs are off, or there is no leader
                 status = await client.call(methods.ACL_REPLICATION_STATUS, request, PING_S)
                 found.lacks_token_replication = status.replication_type == "policies"
-        await compute(found.fill, dump.nodes or (), entries, queries or (), intentions or ())
+        instances = [*(dump.nodes or ()), *(dump.imported_nodes or ())]
+        await compute(found.fill, instances, entries, queries or (), intentions or ())
         return found
 
     maps = await client.call(methods.COORDINATE_LIST_DATACENTERS, Empty())

@@ -80,8 +80,8 @@ def _cut_calls(now: Situation, route: CallRoute, links: Links) -> Iterator[CutCa
         for target in branch:
             if target.datacenter != route.origin and (route.origin, target.datacenter) in links:
                 cut = cut or target.datacenter
-            elif now.place(route, target).healthy != 0:
-                instead = target.datacenter
+            elif (place := now.place(route, target)).healthy != 0:
+                instead = place.datacenter
                 break
         for source in set(map(source_of, route.callers)) if cut else ():
             yield CutCall(instead, source, route.origin, route.wanted.name, cut)

@@ -44,6 +44,11 @@ class Wanted(NamedTuple):
     is_query: bool = False
     gateway_mode: str = ""
     protocol: str = ""
+    peer: str = ""
+
+    @property
+    def label(self) -> str:
+        return imported_name(self.name, self.peer) if self.peer else self.name
 
 
 class CallRoute(NamedTuple):
@@ -60,6 +65,11 @@ class CallRoute(NamedTuple):
     @property
     def via(self) -> str:
         return "query" if self.wanted.is_query else "dns" if self.query else "chain"
+
+
+def imported_name(service: str, peer: str) -> str:
+    """Returns the name of a peer's service in reports, where it must not pass for our own."""
+    return f"{service}.{peer}.peer"
 
 
 def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
@@ -93,7 +103,11 @@ class Routes:
             upstreams = list(proxy.upstreams or ())
             if proxy.mode == catalog.TRANSPARENT:
                 self._inventory.check_budget()
-                named = {up.destination_name for up in upstreams if not up.datacenter}
+                named = {
+                    up.destination_name
+                    for up in upstreams
+                    if not (up.datacenter or up.destination_peer)
+                }
                 allowed = implicit(source_of(row), proxy.mesh_gateway.mode)
                 upstreams += [up for up in allowed if up.destination_name not in named]
             for upstream in upstreams:
@@ -104,6 +118,7 @@ class Routes:
                     upstream.destination_type == PREPARED_QUERY,
                     overrides.override_mesh_gateway.mode,
                     overrides.override_protocol,
+                    upstream.destination_peer or "",
                 )
                 callers.setdefault(wanted, []).append(row)
         routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
@@ -163,6 +178,10 @@ class Routes:
         """Returns one route. It has no branches if it cannot be followed."""
         self._inventory.check_budget()
         route = CallRoute(origin.name, wanted, callers, [])
+        if wanted.peer:  # our config entries do not apply to a peer's service
+            mode = catalog.MeshGatewayConfig(wanted.gateway_mode)
+            target = DiscoveryTarget(service=wanted.name, peer=wanted.peer, mesh_gateway=mode)
+            return route._replace(branches=[[target]])
         try:
             return self._by_query(origin, route) if wanted.is_query else _by_chain(origin, route)
         except ProconsulError as error:

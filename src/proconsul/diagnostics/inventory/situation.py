@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
-from proconsul.diagnostics.inventory.routes import CallRoute
+from proconsul.diagnostics.inventory.routes import CallRoute, imported_name
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.federation.states import exposed
@@ -15,6 +15,7 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import run_to_completion
 
 
@@ -152,6 +153,8 @@ class Situation:
 
     def place(self, route: CallRoute, target: DiscoveryTarget) -> Place:
         """Counts the instances of a target that the route can use."""
+        if target.peer:
+            return self._in_peer(route, target, target.peer)
         healthy = self._healthy(route, target)
         if first := first_gateways(target, route.origin):
             passed = map(self._inventory.datacenters.get, (first, target.datacenter))
@@ -163,6 +166,18 @@ class Situation:
         elif route.callers and self.loss.takes_link(route.origin, target.datacenter):
             healthy = 0
         return Place(target.service, target.service_subset, target.datacenter, healthy)
+
+    def _in_peer(self, route: CallRoute, target: DiscoveryTarget, peer: str) -> Place:
+        """The instances are the peer's gateways, or for a lookup its own. A loss never includes them."""
+        self._inventory.check_budget()
+        origin, healthy = self._inventory.datacenters.get(route.origin), None
+        if origin is not None:
+            connect = route.query is None or route.query.connect or bool(route.callers)
+            rows = origin.imported.get((go_lower(peer), go_lower(target.service)), ())
+            rows = [row for row in rows if not connect or catalog.connect_target(row.service)]
+            is_cut = target.mesh_gateway.mode == "local" and not self.gateways(origin)
+            healthy = 0 if is_cut else sum(health_of(row)[0] for row in rows)
+        return Place(imported_name(target.service, peer), "", f"{peer}.peer", healthy)
 
     def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:
         self._inventory.check_budget()

@@ -174,7 +174,7 @@ class _Comparison:
             if not self._loss.takes(route.origin, row) and admits(before, source):
                 arrival = after if after and admits(after, source) else None
                 groups.setdefault(arrival, set()).add(source)
-        name = route.wanted.name
+        name = route.wanted.label
         return [
             ChangedRoute(
                 route.origin,

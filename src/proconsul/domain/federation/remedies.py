@@ -47,7 +47,7 @@ class Action(StrEnum):
     ALLOW_TCP = "allow-tcp"
     RESTORE = "restore"
     RESTORE_ANEW = "restore-anew"
-    EXTEND_ENTRY = "extend-entry"
+    ADD_SOURCE = "add-source"
     WAIT = "wait"
     INVESTIGATE = "investigate"
 
@@ -89,8 +89,8 @@ _TEXTS: dict[str, str] = {
     Action.RESTORE: "restore {datacenter} from a snapshot (docs/how-to/runbooks/lost-datacenter.md)",
     Action.RESTORE_ANEW: "erase the data directories of the servers of {datacenter}, and restore it from a "
     "later snapshot, or else with an invitation (docs/how-to/runbooks/lost-datacenter.md)",
-    Action.EXTEND_ENTRY: "in {datacenter}, add `{argv[3]}` to the {argv[2]} of the {argv[0]} entry "
-    "{argv[1]} with `proconsul config write`",
+    Action.ADD_SOURCE: "on {where}, add `{argv[1]}` to the Sources of the service-intentions entry "
+    "{argv[0]}, with `proconsul config write`",
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }

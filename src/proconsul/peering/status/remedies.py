@@ -15,8 +15,6 @@ from proconsul.domain.federation.remedies import (
     provided,
     run,
 )
-from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
-from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
 
 
 def at_peer(peer: str, remedy: Remedy) -> Remedy:
@@ -62,15 +60,10 @@ def start_gateway(datacenter: str, *, is_registered: bool) -> Remedy:
 
 def export(datacenter: str, service: str, peer: str) -> Remedy:
     """Returns the remedy that exports a service. `peer` is the exporter's name for the importer."""
-    element = {"Name": service, "Consumers": [{"Peer": peer}]}
-    return _extend(datacenter, EXPORTED_SERVICES, EXPORTS_NAME, "Services", element)
+    return run(datacenter, "services", "export", "-name", service, "-consumer-peers", peer)
 
 
 def allow(datacenter: str, source: str, peer: str, service: str) -> Remedy:
     """Returns the remedy that lets a peer's `source` call a service."""
     element = {"Name": source, "Peer": peer, "Action": "allow"}
-    return _extend(datacenter, SERVICE_INTENTIONS, service, "Sources", element)
-
-
-def _extend(datacenter: str, kind: str, name: str, field: str, element: object) -> Remedy:
-    return (Step(Action.EXTEND_ENTRY, datacenter, argv=(kind, name, field, json.dumps(element))),)
+    return (Step(Action.ADD_SOURCE, datacenter, argv=(service, json.dumps(element))),)

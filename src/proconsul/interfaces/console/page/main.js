@@ -19,6 +19,7 @@ import { keys } from "./screens/keys.js";
 import { machines } from "./screens/machines.js";
 import { nodes } from "./screens/nodes.js";
 import { pathTest } from "./screens/path-test.js";
+import { peers } from "./screens/peers.js";
 import { policies, roles } from "./screens/policies.js";
 import { servers } from "./screens/servers.js";
 import { services } from "./screens/services.js";
@@ -38,6 +39,7 @@ const THEME_ITEM = "proconsul.theme";
 const MENU = {
   Overview: [
     { name: "federation", label: "Federation", symbol: "federation", view: federation },
+    { name: "peers", label: "Peers", symbol: "peers", view: peers },
     { name: "timeline", label: "Timeline", symbol: "timeline", view: timeline },
     { name: "path-test", label: "Path test", symbol: "path", view: pathTest },
     { name: "what-if", label: "What if?", symbol: "fork", view: whatIf },

@@ -65,6 +65,7 @@ export interface Session {
 export interface Intention {
   ID: string;
   SourceName: string;
+  SourcePeer?: string;
   DestinationName: string;
   Action?: string;
   Permissions?: object[];

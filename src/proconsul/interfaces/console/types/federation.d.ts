@@ -158,3 +158,29 @@ export interface MachineList {
   Managed: boolean;
   Complete: boolean;
 }
+
+export interface PeerProblem {
+  Cause: string;
+  Health: string;
+  Reason: string;
+  Remedy: string;
+}
+
+export interface Peer {
+  Name: string;
+  Health: string;
+  Role: "dialer" | "acceptor";
+  Connected: boolean;
+  Since: string | null;
+  LastHeartbeat: string | null;
+  Addresses: string[];
+  TrustDomain: string;
+  Imported: string[];
+  Exported: string[];
+  Problems: PeerProblem[];
+}
+
+export interface PeeringReport {
+  Peers: Peer[];
+  Problems: PeerProblem[];
+}

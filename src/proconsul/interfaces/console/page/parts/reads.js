@@ -4,7 +4,7 @@ import { poll, watch } from "../lib/live.js";
 
 /** @import {Intention} from "../../types/consul.js" */
 /** @import {ServiceList} from "../../types/inventory.js" */
-/** @import {Matrix} from "../../types/federation.js" */
+/** @import {Matrix, PeeringReport} from "../../types/federation.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 export const OPERATOR_READ = '`operator = "read"`';
@@ -26,6 +26,11 @@ export function agentFeed() {
  */
 export function matrixFeed() {
   return poll("internal/federation/matrix", { index: 1 }, { wait: "5s" });
+}
+
+/** @param {string} dc @returns {Feed<PeeringReport>} */
+export function peeringFeed(dc) {
+  return poll("internal/peering-status", { dc }, { everyMs: 4000, retryMs: 10_000 });
 }
 
 /** @returns {Feed<ServiceList>} */

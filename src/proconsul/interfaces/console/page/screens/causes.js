@@ -1,11 +1,13 @@
 /** What is wrong in the federation: each cause once, with its symptoms and the services that it affects. */
 
-import { count } from "../lib/format.js";
+import { count, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { link } from "../lib/route.js";
 import { marked, status } from "../parts/icons.js";
 import { anchor, card, chips, notice, prose, remedy } from "../parts/layout.js";
+import { peeringFeed } from "../parts/reads.js";
+import { peerCause } from "./peers.js";
 
 /** @import {Cause, Matrix} from "../../types/federation.js" */
 /** @import {Impact} from "../../types/inventory.js" */
@@ -17,17 +19,30 @@ const DETAILED_MAX = 3;
 const SERVICES_MAX = 10;
 const CALLS_MAX = 4;
 
-/** @param {Matrix} matrix */
-export function causes({ Causes, Datacenters, State }) {
-  if (Causes.length) {
-    const total = html`<span class="muted" role="status">${count(Causes.length, "cause")}</span>`;
-    return card("Needs attention", Causes.slice(0, CAUSES_MAX).map(cause), total);
+/** @param {Matrix} matrix @param {string} dc The datacenter whose peers are included. */
+export function causes({ Causes, Datacenters, State }, dc) {
+  const ofPeers = peerCauses(dc);
+  if (Causes.length || ofPeers.length) {
+    const total = html`<span class="muted" role="status">${count(Causes.length + ofPeers.length, "cause")}</span>`;
+    return card("Needs attention", [Causes.slice(0, CAUSES_MAX).map(cause), ofPeers.slice(0, CAUSES_MAX)], total);
   }
   const silent = Datacenters.filter(({ View }) => View === "pending").map(({ Name }) => Name);
   if (silent.length) return notice("unknown", "Measuring…", `Waiting for ${silent.join(", ")}.`);
   if (State !== "works") return notice("unknown", "No problem is known", "Some links cannot be measured.");
   const servers = anchor(link("servers"), "Servers");
   return notice("good", "All servers, gateways and links work", html`For disks and snapshots, see ${servers}.`);
+}
+
+/**
+ * Returns the first cause of each peering that does not work. Warnings are only on the screen Peers.
+ * @param {string} dc
+ */
+function peerCauses(dc) {
+  return (peeringFeed(dc).value?.Peers ?? []).flatMap(({ Name, Problems }) => {
+    const problem = Problems.find(({ Health }) => Health !== "degraded");
+    const footer = html`<p>${anchor(link("peers", { dc, peer: Name }), "Show the peer")}</p>`;
+    return problem ? [peerCause(problem, `Peer ${Name} of ${dc}: ${title(problem.Cause)}`, footer)] : [];
+  });
 }
 
 /** @param {Cause} cause @param {number} at */

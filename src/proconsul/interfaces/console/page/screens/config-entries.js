@@ -21,7 +21,8 @@ import { table } from "../parts/table.js";
 
 /** @import {ConfigEntry} from "../../types/consul.js" */
 /** @import {Feed} from "../lib/live.js" */
-/** @typedef {{Service: string, ServiceSubset?: string, Datacenter: string, MeshGateway: {Mode?: string}}} Target */
+/** @typedef {{Service: string, ServiceSubset?: string, Datacenter: string, Peer?: string}} Place */
+/** @typedef {Place & {MeshGateway: {Mode?: string}}} Target */
 /** @typedef {{Target: string, Failover?: {Targets?: string[], Unreachable?: string[]}}} Resolver */
 /** @typedef {Record<string, Target & {RoundTripMs?: number}>} Targets */
 /** @typedef {{Nodes: Record<string, {Resolver?: Resolver}>, Targets: Targets}} Chain */
@@ -42,6 +43,7 @@ const KINDS = {
   "jwt-provider": { Issuer: "", JSONWebKeySet: { Remote: { URI: "" } } },
   "proxy-defaults": { Name: "global", MeshGateway: { Mode: "local" } },
   mesh: { Name: "mesh", TLS: { Incoming: { TLSMinVersion: "TLSv1_2" } } },
+  "exported-services": { Name: "default", Services: [{ Name: "", Consumers: [{ Peer: "" }] }] },
   "ingress-gateway": { Listeners: [{ Port: 8080, Protocol: "tcp", Services: [{ Name: "" }] }] },
   "terminating-gateway": { Services: [{ Name: "" }] },
 };
@@ -130,11 +132,18 @@ function targets(name) {
   const feed = watch(path`discovery-chain/${name}`, { dc: chosenDatacenter() });
   const content = answered(feed, READ, ({ Chain }) =>
     table("Targets", inFailoverOrder(Chain), [
-      { name: "Service", cell: ({ Service }) => anchor(link("services", { service: Service }), Service) },
+      {
+        name: "Service",
+        cell: ({ Service, Peer }) => (Peer ? Service : anchor(link("services", { service: Service }), Service)),
+      },
       { name: "Subset", cell: (target) => target.ServiceSubset || "All instances" },
-      { name: "Datacenter", cell: (target) => target.Datacenter },
+      { name: "Datacenter", cell: ({ Datacenter, Peer }) => (Peer ? `Peer ${Peer}` : Datacenter) },
       { name: "Order", cell: ({ order, RoundTripMs }) => (RoundTripMs ? `${order}, ${RoundTripMs} ms` : order) },
-      { name: "Gateway mode", kind: "wide", cell: (target) => target.MeshGateway.Mode || "none" },
+      {
+        name: "Gateway mode",
+        kind: "wide",
+        cell: (target) => target.MeshGateway.Mode || (target.Peer ? "remote" : "none"),
+      },
     ]),
   );
   return card("Where calls can go", content, [html`<span class="muted">from</span>`, datacenterPicker()]);
@@ -170,19 +179,31 @@ function edit(entry) {
 
 /** @param {ConfigEntry} entry */
 function remove(entry) {
-  confirmDeletion(`${entry.Kind} ${entry.Name}`, "Proxies in all datacenters follow at once.", WRITE, async () => {
+  const consequence = isLocal(entry)
+    ? "Peers lose all services of this datacenter."
+    : "Proxies in all datacenters follow at once.";
+  confirmDeletion(`${entry.Kind} ${entry.Name}`, consequence, WRITE, async () => {
     const cas = await indexInPrimary(entry);
     if (!(await send("DELETE", path`config/${entry.Kind}/${entry.Name}`, { cas }))) throw new Error(CHANGED);
   });
 }
 
 /**
+ * Returns true for an entry that belongs to the agent's datacenter, and is not replicated.
+ * @param {ConfigEntry} entry
+ */
+function isLocal({ Kind }) {
+  return Kind === "exported-services";
+}
+
+/**
  * Returns the index that a write has to name. Writes go to the primary datacenter, whose indexes differ from
  * those of the copy that the user saw. Throws if the entry is different there.
  * @param {ConfigEntry} seen
- * @returns {Promise<number>}
+ * @returns {Promise<number | undefined>}
  */
 async function indexInPrimary(seen) {
+  if (isLocal(seen)) return seen.ModifyIndex;
   const { PrimaryDatacenter } = await send("GET", "internal/console");
   // The list also has the entries whose names are not allowed in the URL of a read.
   const all = await send("GET", path`config/${seen.Kind}`, { dc: PrimaryDatacenter });

@@ -26,7 +26,9 @@ export function intentions() {
     trial(),
     answered(intentionsFeed(), READ, (all) => {
       if (!all.length) return empty("intentions", "The default policy decides all calls.", READ);
-      const rows = searched(all, (row) => `${row.SourceName} ${row.DestinationName} ${row.Description}`);
+      const rows = searched(all, (row) =>
+        [row.SourceName, row.SourcePeer, row.DestinationName, row.Description].join(" "),
+      );
       return html`
         <section class="card">
           <header class="filters">
@@ -58,7 +60,8 @@ function verdict(source, destination) {
     "Test the whole path",
   );
   const match = intentionsFeed().value?.find(
-    (row) => [source, "*"].includes(row.SourceName) && [destination, "*"].includes(row.DestinationName),
+    (row) =>
+      !row.SourcePeer && [source, "*"].includes(row.SourceName) && [destination, "*"].includes(row.DestinationName),
   );
   return answered(feed, "`service:read` for the destination", ({ Allowed }) => {
     if (Allowed) return notice("good", `${source} may call ${destination}`, test);
@@ -72,7 +75,7 @@ function verdict(source, destination) {
 /** @param {Intention[]} rows */
 export function intentionTable(rows) {
   return table("Intentions", rows, [
-    { name: "Source", cell: (row) => serviceLink(row.SourceName) },
+    { name: "Source", cell: sourceLink },
     {
       name: "Action",
       cell: ({ Action }) => (Action ? status(toneOf(Action), title(Action)) : status("warn", "By request")),
@@ -82,9 +85,26 @@ export function intentionTable(rows) {
     {
       name: "Actions",
       kind: "actions",
-      cell: (row) => [button("Edit", () => editIntention(row)), button("Delete", () => remove(row))],
+      cell: actions,
     },
   ]);
+}
+
+/**
+ * Only a config entry can change an intention for a peer.
+ * @param {Intention} row
+ */
+function actions(row) {
+  if (row.SourcePeer)
+    return anchor(link("config-entries", { kind: "service-intentions", name: row.DestinationName }), "Config entry");
+  return [button("Edit", () => editIntention(row)), button("Delete", () => remove(row))];
+}
+
+/** @param {Intention} row */
+function sourceLink({ SourceName, SourcePeer }) {
+  if (!SourcePeer) return serviceLink(SourceName);
+  const peer = anchor(link("peers", { peer: SourcePeer }), `peer ${SourcePeer}`);
+  return html`${SourceName === "*" ? "All services" : SourceName} of ${peer}`;
 }
 
 /** @param {string} name */

@@ -144,7 +144,9 @@ function failingOutput(checks) {
 /** @param {string} name */
 function intentionsOf(name) {
   return answered(intentionsFeed(), "`intentions:read`", (all) => {
-    const rows = all.filter((row) => row.SourceName === name || [name, "*"].includes(row.DestinationName));
+    const rows = all.filter(
+      (row) => (row.SourceName === name && !row.SourcePeer) || [name, "*"].includes(row.DestinationName),
+    );
     return rows.length ? intentionTable(rows) : empty("intentions", "The default policy decides.", "`intentions:read`");
   });
 }

@@ -1,4 +1,4 @@
-/** The history of all datacenters: a lane for each leader, link, gateway and server, and the list of changes. */
+/** The history of all datacenters: a lane for each leader, link, peer, gateway and server, and the list of changes. */
 
 import { count, duration } from "../lib/format.js";
 import { html } from "../lib/html.js";
@@ -17,7 +17,7 @@ import { table } from "../parts/table.js";
 /** @typedef {Change & Period & {before?: Change, isOpen: boolean}} Span The time until a lane's next change. */
 
 /** @type {Record<string, string>} The kinds that have lanes, in their order. */
-const LANES = { leader: "Leader", link: "Link to", gateway: "Gateway", server: "Server" };
+const LANES = { leader: "Leader", link: "Link to", peer: "Peer", gateway: "Gateway", server: "Server" };
 /** @type {Record<string, number>} */
 const RANGES_S = { "15m": 900, "1h": 3600, "6h": 21_600, "24h": 86_400, "7d": 604_800 };
 const STEPS_S = [15, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21_600, 43_200, 86_400];
@@ -34,7 +34,7 @@ export function timeline() {
   const ranges = Object.keys(RANGES_S).map((name) => [name, name]);
   const names = feed.value?.Datacenters.map((/** @type {{Name: string}} */ row) => row.Name) ?? [];
   return [
-    heading("Timeline", "Leaders, links, gateways and servers, as the servers recorded them.", [
+    heading("Timeline", "Leaders, links, peers, gateways and servers, as the servers recorded them.", [
       picker("Datacenter", "in", [["", "All datacenters"], ...names]),
       switcher("Period", "last", [["", "Recent"], ...ranges, ["all", "All"]]),
     ]),
@@ -47,7 +47,9 @@ function overview(history) {
   const period = periodOf(history);
   const place = parameter("in");
   const spans = spansOf(history).filter(
-    (span) => span.toMs >= period.fromMs && (!place || [span.Datacenter, span.Subject].includes(place)),
+    (span) =>
+      span.toMs >= period.fromMs &&
+      (!place || span.Datacenter === place || (span.Kind === "link" && span.Subject === place)),
   );
   if (drawn?.history !== history || drawn.address !== location.hash) {
     drawn = { history, address: location.hash, view: chart(history, spans, period) };
@@ -98,11 +100,13 @@ function laneOf({ Datacenter, Kind, Subject }) {
 }
 
 /**
- * The first state of a lane is no change, unless it is a failure.
+ * The first state of a lane is no change, unless it is a failure or a new peering. A bundle comes and goes with
+ * its peering.
  * @param {Span} span
  */
 function isNews({ before, State, Kind }) {
-  return before !== undefined || State === "fails" || Kind === "primary";
+  if (Kind === "bundle") return before?.State === "works" && State === "works";
+  return before !== undefined || State === "fails" || Kind === "primary" || Kind === "peer";
 }
 
 /** @param {History} history @param {Span[]} spans @param {Period} period */
@@ -118,7 +122,7 @@ function chart({ Datacenters }, spans, period) {
       <footer>
         <span><i class="span good" />Works</span><span><i class="span bad" />Fails</span>
         <span><i class="span unknown" />Unknown</span><span><i class="pin start" />Restart</span>
-        <span><i class="pin primary" />Promotion</span>
+        <span><i class="pin primary" />Promotion</span><span><i class="pin bundle" />New trust bundle</span>
         ${isCrowded && html`<span>Choose a datacenter to see its lanes without failures.</span>`}
       </footer>
     </section>`;
@@ -195,9 +199,24 @@ function sentence(span) {
   const { Datacenter, Kind, Subject, State, Detail } = span;
   if (Kind === "start") return `Server ${Subject} restarted`;
   if (Kind === "primary") return `${Datacenter} replaced ${Subject} as the primary (${Detail})`;
+  if (Kind === "bundle") return `Peer ${Subject} changed its trust bundle`;
+  if (Kind === "peer") return peerSentence(span);
   if (Kind === "leader") return Detail ? `${Detail} became the leader` : `${Datacenter} had no leader`;
   const part = Kind === "link" ? `Link ${Datacenter} → ${Subject}` : `${LANES[Kind]} ${nameOf(span)}`;
   return `${part} ${{ works: "recovered", fails: "failed" }[State] ?? "was removed"}`;
+}
+
+/** @param {Span} span */
+function peerSentence({ Subject, State, Detail, before }) {
+  const isNew = !before || before.State === "removed";
+  if (State === "removed") return `Peering ${Subject} was deleted`;
+  if (State === "pending")
+    return `Peering ${Subject} ${isNew ? "was created, and " : ""}waits for its token to be used`;
+  if (Detail === "terminated") return `Peer ${Subject} terminated the peering`;
+  if (State === "fails") return `The stream of peer ${Subject} failed (${Detail})`;
+  return isNew || before.State === "pending"
+    ? `Peering ${Subject} was established`
+    : `The stream of peer ${Subject} recovered`;
 }
 
 /** @param {Span} span */
