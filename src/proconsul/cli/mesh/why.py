@@ -28,6 +28,8 @@ _ROLES = {
 @command(
     string_flag("datacenter", "Datacenter of the source. Default: the agent's own."),
     string_flag("upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."),
+    string_flag("peer", "The destination is a service of this cluster peer."),
+    string_flag("source-peer", "The source is a service of this cluster peer."),
     string_flag("format", "Output format: pretty or json.", "pretty"),
     bool_flag("json", "Print the report as JSON, like -format json."),
     *CLIENT_FLAGS,
@@ -42,15 +44,17 @@ def explain(parsed: Parsed) -> int:
 
     $ proconsul mesh why web api
     $ proconsul mesh why -datacenter dc2 -json web api
+    $ proconsul mesh why -source-peer acme web api
     """
     source, destination = two_ends(parsed, "services")
     if parsed["format"] not in {"pretty", "json"}:
         raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
     query = {"source": source, "destination": destination}
-    if parsed["upstream-datacenter"]:
-        query["upstream-dc"] = parsed["upstream-datacenter"]
+    places = {"upstream-datacenter": "upstream-dc", "peer": "peer", "source-peer": "source-peer"}
+    if len(given := {key: parsed[flag] for flag, key in places.items() if parsed[flag]}) > 1:
+        raise UsageError("Give only one of -upstream-datacenter, -peer and -source-peer")
     with error_prefix("Error explaining the call"):
-        document = connect(parsed).get("/v1/internal/mesh/why", query)
+        document = connect(parsed).get("/v1/internal/mesh/why", query | given)
         report = decode_report(document, Report)
     if parsed["json"] or parsed["format"] == "json":
         out(json.dumps(document, indent=4))

@@ -18,6 +18,7 @@ from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import destination_hop, external_hop, gateway_hops
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.measured import explain_denial, explain_silence, measure
+from proconsul.diagnostics.explanation.peers import hops_to_peer, peer_intention_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
@@ -35,6 +36,7 @@ from proconsul.domain.mesh.rules import (
     proxy_filter,
     without_ignored_checks,
 )
+from proconsul.domain.peering.names import imported_name
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.rpc import methods
 
@@ -71,7 +73,9 @@ def diagnose(facts: Facts) -> Report:
             problems += [hop for hop in used if hop.verdict is verdict]
     verdict = mixed(verdicts)
     problem = min(problems, key=lambda hop: hop.verdict is not verdict, default=None)
-    return Report(call.source, call.destination, call.datacenter, verdict, problem, tuple(paths))
+    source = imported_name(call.source, call.source_peer)
+    destination = imported_name(call.destination, call.upstream_peer)
+    return Report(source, destination, call.datacenter, verdict, problem, tuple(paths))
 
 
 def _limited(facts: Facts, found: Sequence[Entrance]) -> Iterator[_Branch]:
@@ -92,8 +96,15 @@ def _limited(facts: Facts, found: Sequence[Entrance]) -> Iterator[_Branch]:
 
 def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
     name, hop = facts.call.destination, Hop("chain", facts.call.datacenter)
+    first = (*entrance.earlier, entrance.hop)
     if entrance.overrides is None:
-        yield _Branch(explain_silence(facts, [entrance.hop]))
+        yield _Branch(explain_silence(facts, first))
+        return
+    if entrance.peer:
+        mode = entrance.overrides.override_mesh_gateway
+        yield _Branch(
+            first, [chains.DiscoveryTarget(service=name, peer=entrance.peer, mesh_gateway=mode)]
+        )
         return
     if entrance.is_query:
         yield _of_query(facts, entrance.hop, entrance.overrides)
@@ -103,14 +114,14 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         replace(entrance.overrides, name=name, datacenter=hop.datacenter),
     )
     if found.error:
-        yield _Branch((entrance.hop, found.unknown_hop(hop, f'service:read on "{name}"')))
+        yield _Branch((*first, found.unknown_hop(hop, f'service:read on "{name}"')))
         return
     chain = found.response.chain
     for share, resolver in _shares(chain):
         targets = [chain.targets[key] for key in failover_order(resolver)]
         order = ", or else to ".join(map(_name, targets[:PATHS_MAX]))
         reason = f"It sends {share} to {order}.{_ranking(chain, resolver)}"
-        yield _Branch((entrance.hop, hop.works(reason)), targets)
+        yield _Branch((*first, hop.works(reason)), targets)
 
 
 def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryResolver) -> str:
@@ -198,6 +209,8 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
 
 def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None) -> _Leg:
     name, here, there = target.service, facts.call.datacenter, target.datacenter
+    if peer := target.peer:
+        return _Leg(hops_to_peer(facts, target, peer), [peer_intention_hop(facts, name, peer)])
     connecting = gateway_hops(facts, target)
     if there != here:
         servers = datacenter_hop(facts, there)
@@ -227,5 +240,7 @@ def _all(hops: Sequence[Hop]) -> Verdict:
 
 
 def _name(target: chains.DiscoveryTarget) -> str:
+    if target.peer:
+        return f"{target.service} of the peer {target.peer}"
     subset = f" (subset {target.service_subset})" if target.service_subset else ""
     return f"{target.service}{subset} in {target.datacenter}"

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from msgspec import UNSET
+
 from proconsul.diagnostics.explanation.handshake import Handshake
 from proconsul.diagnostics.explanation.report import Hop, shortened
 from proconsul.domain.acl.authorizer import Authorizer
@@ -32,6 +34,10 @@ class MeshCall(NamedTuple):
     datacenter: str
     upstream_datacenter: str = ""
     """If it is set, only upstreams for this datacenter count."""
+    upstream_peer: str = ""
+    """If it is set, only upstreams for this peer count."""
+    source_peer: str = ""
+    """If it is set, the source runs in this peer, and `datacenter` is that of the destination."""
 
 
 class Fact(NamedTuple):
@@ -98,10 +104,16 @@ class Facts:
         """Returns the roots of the mesh. This needs no permissions, so it shows whether servers answer."""
         return self.get(methods.CONNECT_CA_ROOTS, DCSpecificRequest(datacenter=datacenter))
 
-    def instances(self, service: str, datacenter: str, *, connect: bool, subset: str = "") -> Fact:
+    def instances(
+        self, service: str, datacenter: str, *, connect: bool, subset: str = "", peer: str = ""
+    ) -> Fact:
         """Returns the instances that pass the filter `subset`, or with `connect` their proxies."""
         request = ServiceSpecificRequest(
-            datacenter=datacenter, service_name=service, connect=connect, filter=subset
+            datacenter=datacenter,
+            service_name=service,
+            connect=connect,
+            filter=subset,
+            peer_name=peer or UNSET,
         )
         return self.get(methods.HEALTH_SERVICE_NODES, request)
 

@@ -89,7 +89,7 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
     if not first:
         return [_direct(facts, target, rows)]
     if first == here:  # gateways know each other only from the federation states
-        local = _catalog_gateways(facts, Hop("local-gateway", here))
+        local = own_gateways_hop(facts)
         relay = [] if there in hops else [_relay(facts, hops, registered)]
         return [local, *relay, _gateways(facts, remote, rows, is_behind_gateway=True)]
     relay = [] if there in hops else [no_relay(here, f"{here} and {there} have no direct link")]
@@ -127,6 +127,11 @@ def catalog_gateways(facts: Facts, datacenter: str) -> Fact:
     return facts.get(methods.INTERNAL_SERVICE_DUMP, request)
 
 
+def own_gateways_hop(facts: Facts) -> Hop:
+    """Evaluates the mesh gateways of the call's datacenter."""
+    return _catalog_gateways(facts, Hop("local-gateway", facts.call.datacenter))
+
+
 def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
     found = catalog_gateways(facts, hop.datacenter)
     if found.error:
@@ -146,7 +151,7 @@ def _gateways(
             hop, "no-gateway", f"No mesh gateway of {hop.datacenter} is known.", remedy
         )
     wan = hop.datacenter != facts.call.datacenter
-    hop, healthy = _count_healthy(hop, rows, "mesh gateways", wan=wan)
+    hop, healthy = count_healthy(hop, rows, "mesh gateways", wan=wan)
     if healthy:
         return hop
     return (
@@ -169,7 +174,7 @@ def destination_hop(
     kinds = sorted(
         names.get(kind, "native instances") for kind in {row.service.kind for row in rows}
     )
-    hop, healthy = _count_healthy(
+    hop, healthy = count_healthy(
         hop,
         rows,
         " and ".join(kinds),
@@ -213,7 +218,7 @@ def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
         return facts.absent(
             hop, "not-registered", reason, "Register one with PUT /v1/catalog/register."
         )
-    hop, healthy = _count_healthy(hop, rows, "instances", only_passing=subset.only_passing)
+    hop, healthy = count_healthy(hop, rows, "instances", only_passing=subset.only_passing)
     return hop if healthy else _tried_anyway(hop)
 
 
@@ -225,7 +230,7 @@ def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
     if not (rows := found.response.nodes):
         reason = f"{service} is not registered in {datacenter}."
         return facts.absent(hop, "not-registered", reason, "Register it, or name its datacenter.")
-    hop, healthy = _count_healthy(hop, rows, f"instances of {service}")
+    hop, healthy = count_healthy(hop, rows, f"instances of {service}")
     return hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
 
 
@@ -238,7 +243,7 @@ def _tried_anyway(hop: Hop) -> Hop:
     )
 
 
-def _count_healthy(
+def count_healthy(
     hop: Hop, rows: InstanceRows, kind: str, *, wan: bool = False, only_passing: bool = False
 ) -> tuple[Hop, InstanceRows]:
     """Returns the hop with its instances, failing ones first, and the healthy instances."""

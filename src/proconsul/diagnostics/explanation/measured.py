@@ -198,6 +198,8 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
 def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     """A sidecar shows the same certificate to its callers as to its upstreams."""
     call = facts.call
+    if call.source_peer:  # a service of ours with that name has nothing to do with the call
+        return
     found = facts.instances(call.source, call.datacenter, connect=True).response
     if found is None:
         return

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import (
     InstanceRows,
     first_lines,
@@ -13,16 +13,20 @@ from proconsul.diagnostics.explanation.instances import (
     sidecar_remedy,
 )
 from proconsul.diagnostics.explanation.intentions import intention_hop
-from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
+from proconsul.diagnostics.explanation.peers import hops_from_peer
+from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.peering.names import imported_name
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
+
+_BY_RESOLVER = "If a service-resolver leads to the peer, ask for the local name without -peer."
 
 
 class Entrance(NamedTuple):
@@ -31,11 +35,20 @@ class Entrance(NamedTuple):
     hop: Hop
     overrides: DiscoveryChainRequest | None = None
     is_query: bool = False
+    peer: str = ""
+    """The peer that the upstream names. Our config entries do not apply to such a call."""
+    earlier: tuple[Hop, ...] = ()
+    """The hops before `hop`, for a call from a peer."""
 
 
 def entrances(facts: Facts) -> list[Entrance]:
     """Returns at least one entrance."""
     name, hop = facts.call.source, Hop("source", facts.call.datacenter)
+    if peer := facts.call.source_peer:
+        *earlier, last = hops_from_peer(facts, peer)
+        is_exported = last.hop != "peering" and earlier[-1].verdict is Verdict.WORKS
+        overrides = overrides_of(catalog.Upstream(), hop.datacenter, "local")
+        return [Entrance(last, overrides if is_exported else None, earlier=tuple(earlier))]
     proxies = facts.instances(name, hop.datacenter, connect=True)
     plain = facts.instances(name, hop.datacenter, connect=False)
     if proxies.error or plain.error:
@@ -87,16 +100,12 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
     call, lacking = facts.call, []
     groups: dict[Entrance, list[catalog.CheckServiceNode]] = {}
     for row in sidecars:
-        upstreams = [
-            upstream
-            for upstream in row.service.proxy.upstreams or ()
-            if go_lower(upstream.destination_name) == go_lower(call.destination)
-            and call.upstream_datacenter in {"", upstream.datacenter or call.datacenter}
-        ]
+        upstreams = [up for up in row.service.proxy.upstreams or () if _is_for(call, up)]
         for upstream in upstreams:
             groups.setdefault(_of_upstream(hop, row.service.proxy, upstream), []).append(row)
         is_local = call.upstream_datacenter in {"", call.datacenter}
-        if not upstreams and is_local and row.service.proxy.mode == catalog.TRANSPARENT:
+        is_named = any(call.upstream_peer or not up.destination_peer for up in upstreams)
+        if not is_named and is_local and row.service.proxy.mode == catalog.TRANSPARENT:
             groups.setdefault(_of_transparent(facts, hop, row.service.proxy), []).append(row)
         elif not upstreams:
             lacking.append(row)
@@ -105,10 +114,13 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         for entrance, rows in groups.items()
     ]
     if lacking:
-        wanted = " in ".join(filter(None, (call.destination, call.upstream_datacenter)))
+        name = imported_name(call.destination, call.upstream_peer)
+        wanted = " in ".join(filter(None, (name, call.upstream_datacenter)))
         reason = f"{len(lacking)} of {len(sidecars)} sidecars have no upstream for {wanted}."
         remedy = "Add it to proxy.upstreams of the sidecar, with a local_bind_port."
-        if namespace_of(lacking[0].service):
+        if call.upstream_peer:
+            remedy = f'{remedy[:-1]} and destination_peer = "{call.upstream_peer}". {_BY_RESOLVER}'
+        elif namespace_of(lacking[0].service):
             value = f"{call.destination}:PORT:{call.upstream_datacenter}".removesuffix(":")
             remedy = (
                 f"Add {value} to the annotation consul.hashicorp.com/connect-service-upstreams."
@@ -116,6 +128,16 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         hop = _listed(hop, lacking)
         found.append(Entrance(hop.fails("no-upstream", reason, remedy)))
     return found
+
+
+def _is_for(call: MeshCall, upstream: catalog.Upstream) -> bool:
+    peer = upstream.destination_peer or ""
+    datacenter = "" if peer else upstream.datacenter or call.datacenter
+    return (
+        go_lower(upstream.destination_name) == go_lower(call.destination)
+        and call.upstream_datacenter in {"", datacenter}
+        and go_lower(call.upstream_peer) in {"", go_lower(peer)}
+    )
 
 
 def _of_upstream(
@@ -128,11 +150,18 @@ def _of_upstream(
         if Settings(upstream.config).text(setting):
             reason = f"The upstream sets {setting}, which may send the call anywhere."
             return Entrance(hop.unknown("escape-hatch", reason, "Look at Envoy's /config_dump."))
-    return Entrance(hop, overrides, upstream.destination_type == PREPARED_QUERY)
+    is_query = upstream.destination_type == PREPARED_QUERY
+    return Entrance(hop, overrides, is_query, upstream.destination_peer or "")
 
 
 def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -> Entrance:
     source, name = proxy.destination_service_name, facts.call.destination
+    if peer := facts.call.upstream_peer:  # every imported service is an upstream
+        hop = hop.works(
+            f"The sidecar accepts redirected calls for {name}.virtual.{peer}.peer.consul."
+        )
+        overrides = overrides_of(catalog.Upstream(), hop.datacenter, proxy.mesh_gateway.mode)
+        return Entrance(hop, overrides, peer=peer)
     request = ImplicitUpstreamsRequest(
         datacenter=hop.datacenter, service_name=source, gateway_mode=proxy.mesh_gateway.mode
     )
@@ -156,6 +185,9 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
 
 def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
     name, destination = facts.call.source, facts.call.destination
+    if facts.call.upstream_peer:
+        reason = "A listener of an ingress gateway cannot name a peer."
+        return Entrance(hop.fails("no-upstream", reason, _BY_RESOLVER))
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
     found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
     if found.error:

@@ -27,6 +27,7 @@ from proconsul.domain.mesh.rules import (
     gateway_mode_entries,
     gateway_mode_of,
 )
+from proconsul.domain.peering.names import imported_name
 from proconsul.domain.queries.template import CompiledTemplate, compile_template
 from proconsul.domain.queries.types import PreparedQuery, QueryFailoverTarget, ServiceQuery
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
@@ -48,7 +49,7 @@ class Wanted(NamedTuple):
 
     @property
     def label(self) -> str:
-        return imported_name(self.name, self.peer) if self.peer else self.name
+        return imported_name(self.name, self.peer)
 
 
 class CallRoute(NamedTuple):
@@ -65,11 +66,6 @@ class CallRoute(NamedTuple):
     @property
     def via(self) -> str:
         return "query" if self.wanted.is_query else "dns" if self.query else "chain"
-
-
-def imported_name(service: str, peer: str) -> str:
-    """Returns the name of a peer's service in reports, where it must not pass for our own."""
-    return f"{service}.{peer}.peer"
 
 
 def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:

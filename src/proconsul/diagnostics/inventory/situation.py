@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
-from proconsul.diagnostics.inventory.routes import CallRoute, imported_name
+from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
+from proconsul.domain.peering.names import imported_name, place_of
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
@@ -177,7 +178,7 @@ class Situation:
             rows = [row for row in rows if not connect or catalog.connect_target(row.service)]
             is_cut = target.mesh_gateway.mode == "local" and not self.gateways(origin)
             healthy = 0 if is_cut else sum(health_of(row)[0] for row in rows)
-        return Place(imported_name(target.service, peer), "", f"{peer}.peer", healthy)
+        return Place(imported_name(target.service, peer), "", place_of(peer), healthy)
 
     def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:
         self._inventory.check_budget()

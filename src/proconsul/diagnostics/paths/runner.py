@@ -16,6 +16,7 @@ from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.peering.names import place_of, split_imported_name
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview import findings
 from proconsul.federation.status.overview.client import ProbeClient
@@ -36,7 +37,9 @@ class PathTest:
     ) -> None:
         self._source, self._to, self._client = source, to, client
         self._here = source.datacenter or client.home
-        self._facts = facts(MeshCall(source.service, to.service, self._here, to.datacenter))
+        caller, source_peer = split_imported_name(source.service)
+        callee, peer = split_imported_name(to.service)
+        self._facts = facts(MeshCall(caller, callee, self._here, to.datacenter, peer, source_peer))
 
     async def run(self) -> Report:
         """Returns the report. Errors of servers are a part of it."""
@@ -65,6 +68,7 @@ class PathTest:
             if any(path.target.endswith(f" in {wanted}") for path in other.paths):
                 report = other
         passed = (hop.datacenter for path in report.paths for hop in path.hops)
+        passed = (name for name in passed if not name.endswith(place_of("")))
         there = wanted or next((name for name in passed if name != self._here), self._here)
         if there == self._here or not facts.authorizer.operator_read():
             return report

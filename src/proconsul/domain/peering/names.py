@@ -15,3 +15,19 @@ def server_name(datacenter: str, trust_domain: str) -> str:
 def is_server_name(name: str) -> bool:
     """Returns True if the name has the form of `server_name`, for any datacenter and trust domain."""
     return _SERVER_NAME.fullmatch(name) is not None
+
+
+def place_of(peer: str) -> str:
+    """Returns what reports show in place of a datacenter. No datacenter has a dot in its name."""
+    return f"{peer}.peer"
+
+
+def imported_name(service: str, peer: str) -> str:
+    """Returns the name of a peer's service in reports, where it must not pass for our own."""
+    return f"{service}.{place_of(peer)}" if peer else service
+
+
+def split_imported_name(name: str) -> tuple[str, str]:
+    """Returns the service and the peer, which is empty for a service of our own."""
+    service, *place = name.rsplit(".", 2)
+    return (service, place[0]) if place[1:] == ["peer"] else (name, "")

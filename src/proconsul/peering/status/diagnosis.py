@@ -52,6 +52,7 @@ def diagnose(home: Home, connection: Connection, trust: Trust, services: Service
         trust_domain=printable(trust.domain),
         imported=tuple(map(printable, services.imported)),
         exported=tuple(services.exported),
+        bad_chains=tuple(services.bad_chains),
         problems=tuple(problems),
     )
 
@@ -60,7 +61,7 @@ def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[PeerProblem
     """Yields a warning if `exported-services` has these consumers, for which there are no peerings."""
     if names:
         yield Finding.UNKNOWN_PEER.problem(
-            f"exported-services names peers that {datacenter} does not have: {listed(names)}",
+            f"the entry exported-services names peers that {datacenter} does not have: {listed(names)}",
             investigate("correct the entry, in which the case of letters matters")
             + provided(
                 "the peering is yet to be made",
@@ -120,16 +121,11 @@ def _of_exports(home: Home, peer: str, services: Services) -> Iterator[PeerProbl
     here = home.datacenter
     if services.offered and not home.healthy_gateways:
         yield Finding.NO_GATEWAY.problem(
-            f"{here} has no healthy mesh gateway, so the peer cannot call {listed(services.offered)}",
+            f"there is no healthy mesh gateway in {here}, so the peer cannot call {listed(services.offered)}",
             remedies.start_gateway(here, is_registered=bool(home.gateways)),
         )
-    if names := services.bad_chains:
-        yield Finding.BAD_CHAIN.problem(
-            f"the peer cannot call {listed(names)}: the discovery chain does not compile, or leads to"
-            " the servers",
-            run(here, "config", "read", "-kind", "service-resolver", "-name", names[0])
-            + investigate("correct that entry, or the router or splitter of the same name"),
-        )
+    if services.bad_chains:
+        yield bad_chain(here, services.bad_chains)
     if names := services.closed:
         yield Finding.NO_INTENTION.problem(
             f"no intention allows any service of the peer to call {listed(names)}",
@@ -147,10 +143,7 @@ def _of_imports(peer: str, services: Services) -> Iterator[PeerProblem]:
         set(map(go_lower, names)) for names in (services.imported, services.reachable)
     )
     if names := [name for name in services.called if go_lower(name) not in imported]:
-        yield Finding.NOT_IMPORTED.problem(
-            f"upstreams or resolvers name services that the peer does not export to us: {listed(names)}",
-            remedies.at_peer(peer, remedies.export("", names[0], OUR_NAME)),
-        )
+        yield not_imported(peer, names)
     unreachable = imported - reachable
     if names := [name for name in services.called if go_lower(name) in unreachable]:
         yield no_peer_gateway(peer, names)
@@ -171,4 +164,22 @@ def no_peer_gateway(peer: str, names: Sequence[str]) -> PeerProblem:
             "it has no mesh gateway",
             remedies.at_peer(peer, remedies.start_gateway("", is_registered=False)),
         ),
+    )
+
+
+def not_imported(peer: str, names: Sequence[str]) -> PeerProblem:
+    """Returns the problem of services that we call, but that the peer does not export."""
+    return Finding.NOT_IMPORTED.problem(
+        f"we call {listed(names)}, which the peer does not export to us",
+        remedies.at_peer(peer, remedies.export("", names[0], OUR_NAME)),
+    )
+
+
+def bad_chain(datacenter: str, names: Sequence[str]) -> PeerProblem:
+    """Returns the problem of exported services whose chains our gateways do not serve."""
+    return Finding.BAD_CHAIN.problem(
+        f"the peer cannot call {listed(names)}: the discovery chain does not compile, or leads to the"
+        " servers, another datacenter or a peer",
+        run(datacenter, "config", "read", "-kind", "service-resolver", "-name", names[0])
+        + investigate("correct that entry, or the router or splitter of the same name"),
     )

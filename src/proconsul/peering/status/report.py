@@ -92,6 +92,8 @@ class PeerRow(ReportRecord, frozen=True):
     trust_domain: str = ""
     imported: tuple[str, ...] = ()
     exported: tuple[str, ...] = ()
+    bad_chains: tuple[str, ...] = ()
+    """The exported services whose discovery chain cannot be offered to a peer."""
     problems: tuple[PeerProblem, ...] = ()
 
 

@@ -20,15 +20,16 @@ NAME_CHARS_MAX = 256
 
 
 async def why(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
+    """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=|&peer=|&source-peer=]"""
     await load("proconsul.diagnostics.explanation.collector")
     from proconsul.diagnostics.explanation.collector import explain
     from proconsul.diagnostics.explanation.facts import MeshCall
 
     datacenter = api.datacenter(req)
-    call = MeshCall(
-        req.first("source"), req.first("destination"), datacenter, req.first("upstream-dc")
-    )
+    places = [req.first(name) for name in ("upstream-dc", "peer", "source-peer")]
+    call = MeshCall(req.first("source"), req.first("destination"), datacenter, *places)
+    if sum(map(bool, places)) > 1:
+        raise refused("give only one of ?upstream-dc=, ?peer= and ?source-peer=")
     if not call.source or not call.destination:
         raise refused("name two services with ?source= and ?destination=")
     if max(map(len, call)) > NAME_CHARS_MAX:

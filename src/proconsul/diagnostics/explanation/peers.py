@@ -1,0 +1,205 @@
+"""Evaluates the hops between this cluster and a peer, in both directions (ADR 46).
+
+The state of the peering comes from the diagnosis of `federation status`. Of the peer itself, only its exports
+and a TLS handshake can be seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.handshake import Handshake, Reach
+from proconsul.diagnostics.explanation.instances import (
+    InstanceRows,
+    catalog_gateways,
+    count_healthy,
+    own_gateways_hop,
+)
+from proconsul.diagnostics.explanation.measured import DIALS_MAX
+from proconsul.diagnostics.explanation.report import Hop, Verdict
+from proconsul.domain.base import prepared
+from proconsul.domain.federation.remedies import (
+    NO_HELP,
+    OUR_NAME,
+    Remedy,
+    investigate,
+    provided,
+    remedy_text,
+)
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering.names import place_of
+from proconsul.domain.peering.requests import PeeringQuery
+from proconsul.federation.status.overview.findings import Problem
+from proconsul.peering.status import diagnosis, remedies
+from proconsul.peering.status.report import (
+    STREAM,
+    Finding,
+    PeeringReport,
+    PeerProblem,
+    PeerRow,
+    quoted,
+)
+from proconsul.rpc import methods
+from proconsul.util.address import host_port
+from proconsul.util.gocase import go_lower
+
+_STOP_CALLS = {
+    Finding.DELETING,
+    Finding.TERMINATED,
+    Finding.BUNDLE_MISSING,
+    Finding.BUNDLE_EXPIRED,
+    Finding.BUNDLE_REFUSED,
+}
+
+
+def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
+    """Returns the hops to a peer's service, up to the end of the TLS handshake."""
+    peering, row = _peering_hop(facts, peer)
+    if peering.verdict is Verdict.FAILS:
+        return [peering]
+    is_local = target.mesh_gateway.mode == "local"
+    imported, gateways = _imported_hop(facts, target.service, peer, row)
+    hops = [peering, *([own_gateways_hop(facts)] if is_local else []), imported]
+    is_stopped = any(hop.verdict is Verdict.FAILS for hop in hops)
+    if facts.can_measure and facts.home == facts.call.datacenter and gateways and not is_stopped:
+        hops += _handshake_hop(facts, peer, gateways, is_local=is_local)
+    return hops
+
+
+def peer_intention_hop(facts: Facts, service: str, peer: str) -> Hop:
+    """Returns the hop of the peer's intentions, which are never known."""
+    allow = remedies.at_peer(peer, remedies.allow("", facts.call.source, OUR_NAME, service))
+    return Hop("intention", place_of(peer)).unknown(
+        "peer-decides",
+        f"The intentions of {peer} decide, and a peer does not show them.",
+        f"{remedy_text(provided('calls are closed or get 403', allow))}.",
+    )
+
+
+def hops_from_peer(facts: Facts, peer: str) -> list[Hop]:
+    """Returns the hops of a call from a peer, up to our mesh gateway."""
+    reason = f"Only {peer} can check that its {facts.call.source} has a sidecar with this upstream."
+    peering, row = _peering_hop(facts, peer)
+    hops = [Hop("source", place_of(peer)).works(reason), peering]
+    if row and peering.verdict is not Verdict.FAILS:
+        hops += _export_hop(facts, row), own_gateways_hop(facts)
+    return hops
+
+
+def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
+    """Calls outlast the stream, so its failure stops them only if no trust bundle has ever arrived."""
+    hop = Hop("peering", facts.call.datacenter)
+    found = facts.get(methods.INTERNAL_PEERING_STATUS, DCSpecificRequest(datacenter=hop.datacenter))
+    if found.error:
+        return found.unknown_hop(hop, "peering:read"), None
+    try:
+        report = msgspec.json.decode(found.response.document, type=prepared(PeeringReport))
+    except msgspec.DecodeError as error:
+        return found._replace(error=str(error)).unknown_hop(hop), None
+    row = next((row for row in report.peers if go_lower(row.name) == go_lower(peer)), None)
+    if row is None:
+        create = remedies.new_token(hop.datacenter, peer, is_dialer=False)
+        remedy = investigate("correct the name") + provided("the peering is yet to be made", create)
+        reason = f"there is no peer {peer} in {hop.datacenter}"
+        return _stopped(hop, Finding.UNKNOWN_PEER.problem(reason, remedy)), None
+    if problem := next((problem for problem in row.problems if problem.cause in _STOP_CALLS), None):
+        return _stopped(hop, problem), row
+    if problem := next((problem for problem in row.problems if problem.part == STREAM), None):
+        hop = _stopped(hop, problem)
+        if row.trust_domain:
+            reason = f"{hop.reason} Calls go on with the last known instances and roots."
+            hop = hop.unknown(hop.cause, reason, hop.remedy)
+        return hop, row
+    return hop.works(f"The stream of {peer} is up, and its trust bundle is valid."), row
+
+
+def _imported_hop(
+    facts: Facts, service: str, peer: str, row: PeerRow | None
+) -> tuple[Hop, InstanceRows]:
+    """The mesh endpoints of an imported service are the peer's gateways. Also returns the healthy ones."""
+    hop = Hop("remote-gateway", facts.call.datacenter)
+    proxies = facts.instances(service, hop.datacenter, connect=True, peer=peer)
+    plain = facts.instances(service, hop.datacenter, connect=False, peer=peer)
+    if proxies.error or plain.error:
+        return (proxies if proxies.error else plain).unknown_hop(hop), ()
+    rows = proxies.response.nodes or ()
+    hop, healthy = count_healthy(hop, rows, f"gateways of {peer} for {service}", wan=True)
+    if not healthy:
+        is_listed = row is not None and go_lower(service) in map(go_lower, row.imported)
+        if rows or plain.response.nodes or is_listed:
+            hop = _stopped(hop, diagnosis.no_peer_gateway(peer, [service]))
+        else:
+            hop = _stopped(replace(hop, hop="export"), diagnosis.not_imported(peer, [service]))
+        hop = facts.absent(hop, hop.cause, hop.reason, hop.remedy)
+    return replace(hop, datacenter=place_of(peer)), healthy
+
+
+def _export_hop(facts: Facts, row: PeerRow) -> Hop:
+    hop, name = Hop("export", facts.call.datacenter), facts.call.destination
+    if go_lower(name) not in map(go_lower, row.exported):
+        remedy = remedies.export(hop.datacenter, name, row.name)
+        reason = f"the service {name} is not exported to {row.name}"
+        return _stopped(hop, Finding.NOT_EXPORTED.problem(reason, remedy))
+    if go_lower(name) in map(go_lower, row.bad_chains):
+        return _stopped(hop, diagnosis.bad_chain(hop.datacenter, [name]))
+    return hop.works(f"{hop.datacenter} exports {name} to {row.name}.")
+
+
+def _handshake_hop(
+    facts: Facts, peer: str, gateways: InstanceRows, *, is_local: bool
+) -> Iterator[Hop]:
+    """Dials what the sidecar dials, and verifies the answer with the peer's roots alone."""
+    here, hop = facts.call.datacenter, Hop("handshake", place_of(peer))
+    read = facts.get(methods.PEERING_READ, PeeringQuery(datacenter=here, name=peer)).response
+    roots = "\n".join((read and read.peering and read.peering.peer_ca_pems) or ())
+    meta = gateways[0].service.connect.peer_meta
+    if is_local:
+        found = catalog_gateways(facts, here).response
+        gateways = [row for row in (found and found.nodes) or () if not row.is_critical]
+    if not (roots and meta and meta.sni and gateways):
+        return
+    addresses = [row.best_address(wan=not is_local) for row in gateways[:DIALS_MAX]]
+    results = [(facts.handshake(Handshake(at, meta.sni[0], roots)), at) for at in addresses]
+    outcomes = [
+        (*(found.response or (Reach.NOT_CONNECTED, found.error)), host_port(at))
+        for found, at in results
+    ]
+    reach, error, address = max(outcomes, key=lambda outcome: outcome[0].value)
+    if reach is Reach.VERIFIED:
+        yield hop.works(f"{peer} answers {facts.node} through {address} with a valid certificate.")
+        return
+    cause, remedy = _of_handshake(reach, here, peer, address, is_local=is_local)
+    text = Problem.from_text(
+        cause, f"The handshake through {address} fails: {quoted(error)}", remedy_text(remedy)
+    )
+    conclude = hop.fails if reach is Reach.BAD_CERTIFICATE else hop.unknown
+    yield conclude(text.cause, text.reason, text.remedy)
+
+
+def _of_handshake(
+    reach: Reach, here: str, peer: str, address: str, *, is_local: bool
+) -> tuple[str, Remedy]:
+    ask = remedies.ask_peer(peer)
+    if reach is Reach.BAD_CERTIFICATE:
+        return "leaf-invalid", ask
+    if reach is Reach.NOT_CONNECTED:
+        mode = investigate('set MeshGateway.Mode = "local" in proxy-defaults')
+        remedy = investigate(f"start the gateway at {address}, or allow TCP to it")
+        only_gateways = () if is_local else provided("only gateways may cross the firewall", mode)
+        return "not-connected", remedy + only_gateways
+    route = investigate(
+        f"allow TCP from the gateways of {here} to those of {peer}, and give their token"
+        ' service:read and node:read on all names, and peering = "read"'
+    )
+    cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"
+    return cause, (route + provided(NO_HELP, ask)) if is_local else ask
+
+
+def _stopped(hop: Hop, problem: PeerProblem) -> Hop:
+    text = Problem.from_text(problem.cause, problem.reason, problem.remedy)
+    return hop.fails(text.cause, text.reason, text.remedy)
