@@ -175,7 +175,10 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
                 return _Branch((source, entry.unknown_hop(hop)))
             mode = gateway_mode_of(entry.response.entry)
     target = chains.DiscoveryTarget(
-        service=result.service, datacenter=result.datacenter, mesh_gateway=MeshGatewayConfig(mode)
+        service=result.service,
+        datacenter=result.datacenter,
+        mesh_gateway=MeshGatewayConfig(mode),
+        peer=result.peer_name,
     )
     hop = hop.works(f"The prepared query selects {_name(target)}.")
     result = replace(result, nodes=without_ignored_checks(result.nodes or ()))

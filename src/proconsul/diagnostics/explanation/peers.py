@@ -145,8 +145,8 @@ def _export_hop(facts: Facts, row: PeerRow) -> Hop:
         remedy = remedies.export(hop.datacenter, name, row.name)
         reason = f"the service {name} is not exported to {row.name}"
         return _stopped(hop, Finding.NOT_EXPORTED.problem(reason, remedy))
-    if go_lower(name) in map(go_lower, row.bad_chains):
-        return _stopped(hop, diagnosis.bad_chain(hop.datacenter, [name]))
+    if bad := {key: why for key, why in row.bad_chains.items() if go_lower(key) == go_lower(name)}:
+        return _stopped(hop, diagnosis.bad_chain(hop.datacenter, bad))
     return hop.works(f"{hop.datacenter} exports {name} to {row.name}.")
 
 

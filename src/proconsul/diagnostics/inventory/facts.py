@@ -42,8 +42,8 @@ class DatacenterFacts:
     """Sidecars and native instances, by the service for which they accept calls."""
     terminating: dict[str, InstanceList] = field(default_factory=dict)
     """Terminating gateways, by the service behind them or by `*`."""
-    imported: dict[tuple[str, str], InstanceList] = field(default_factory=dict)
-    """The instances of peers, by the peer and by their service or the one for which they accept calls."""
+    imported: dict[tuple[str, str, bool], InstanceList] = field(default_factory=dict)
+    """The instances of peers, by peer and service, and by whether they accept its calls in the mesh."""
     kinds: dict[str, InstanceList] = field(default_factory=dict)
     gateways: InstanceList = field(default_factory=list)
     """The mesh gateways, healthy or not, each with at most one warning and one critical check."""
@@ -90,8 +90,8 @@ class DatacenterFacts:
         """Gateways and servers are evaluated again for each route, so their checks are condensed here."""
         name, checks = go_lower(row.service.service), row.checks or ()
         if peer := row.node.peer_name or row.service.peer_name:
-            key = go_lower(peer), catalog.connect_target(row.service) or name
-            self.imported.setdefault(key, []).append(row)
+            target = catalog.connect_target(row.service)
+            self.imported.setdefault((go_lower(peer), target or name, bool(target)), []).append(row)
             return
         self.services.setdefault(name, []).append(row)
         self.kinds.setdefault(row.service.kind, []).append(row)

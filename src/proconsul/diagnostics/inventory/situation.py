@@ -148,7 +148,7 @@ class Situation:
             if place.healthy != 0:
                 return place
             # Servers choose the datacenter for a query, whether or not the caller can reach it.
-            if route.query is not None and self._healthy(route, target):
+            if route.query is not None and not target.peer and self._healthy(route, target):
                 break
         return None
 
@@ -171,13 +171,15 @@ class Situation:
     def _in_peer(self, route: CallRoute, target: DiscoveryTarget, peer: str) -> Place:
         """The instances are the peer's gateways, or for a lookup its own. A loss never includes them."""
         self._inventory.check_budget()
-        origin, healthy = self._inventory.datacenters.get(route.origin), None
-        if origin is not None:
+        home, healthy = self._inventory.datacenters.get(target.datacenter or route.origin), None
+        if home is not None:
             connect = route.query is None or route.query.connect or bool(route.callers)
-            rows = origin.imported.get((go_lower(peer), go_lower(target.service)), ())
-            rows = [row for row in rows if not connect or catalog.connect_target(row.service)]
-            is_cut = target.mesh_gateway.mode == "local" and not self.gateways(origin)
-            healthy = 0 if is_cut else sum(health_of(row)[0] for row in rows)
+            rows = home.imported.get((go_lower(peer), go_lower(target.service), connect), [])
+            is_cut = target.mesh_gateway.mode == "local" and not self.gateways(home)
+            is_usable = (
+                Selector(route.query).selects if route.query else lambda row: health_of(row)[0]
+            )
+            healthy = 0 if is_cut else sum(map(is_usable, rows))
         return Place(imported_name(target.service, peer), "", place_of(peer), healthy)
 
     def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:

@@ -176,6 +176,7 @@ WITH_PEERS = frozenset({
     "/v1/health/node/", "/v1/health/checks/", "/v1/health/state/", "/v1/health/service/",
     "/v1/health/connect/",
     "/v1/internal/ui/node/", "/v1/internal/ui/services", "/v1/internal/ui/exported-services",
+    "/v1/internal/mesh/why",
 })  # fmt: skip
 """Endpoints that take `?peer`."""
 _PARAMETERS = {

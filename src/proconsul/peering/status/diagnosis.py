@@ -52,7 +52,7 @@ def diagnose(home: Home, connection: Connection, trust: Trust, services: Service
         trust_domain=printable(trust.domain),
         imported=tuple(map(printable, services.imported)),
         exported=tuple(services.exported),
-        bad_chains=tuple(services.bad_chains),
+        bad_chains=services.bad_chains,
         problems=tuple(problems),
     )
 
@@ -175,11 +175,11 @@ def not_imported(peer: str, names: Sequence[str]) -> PeerProblem:
     )
 
 
-def bad_chain(datacenter: str, names: Sequence[str]) -> PeerProblem:
+def bad_chain(datacenter: str, reasons: Mapping[str, str]) -> PeerProblem:
     """Returns the problem of exported services whose chains our gateways do not serve."""
+    names = sorted(reasons)
     return Finding.BAD_CHAIN.problem(
-        f"the peer cannot call {listed(names)}: the discovery chain does not compile, or leads to the"
-        " servers, another datacenter or a peer",
+        f"the peer cannot call {listed(names)}: {reasons[names[0]]}",
         run(datacenter, "config", "read", "-kind", "service-resolver", "-name", names[0])
         + investigate("correct that entry, or the router or splitter of the same name"),
     )

@@ -7,9 +7,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog.types import CONNECT_PROXY, TYPICAL, connect_target
+from proconsul.domain.catalog.types import CONNECT_PROXY, connect_target
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.mesh.rules import grant_of, health_of
@@ -18,12 +19,13 @@ from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
 from proconsul.peering.tracker import StreamRecord
 from proconsul.pki.certificates import facts_of
+from proconsul.state.export_graph import chain_problem, routed_names
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
-_CHAIN_KINDS = kinds.SERVICE_ROUTER, kinds.SERVICE_SPLITTER, kinds.SERVICE_RESOLVER
+_BAD_CHAIN = "its discovery chain does not compile, or leads to the servers"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +76,8 @@ class Services:
     exported: list[str] = field(default_factory=list)
     offered: list[str] = field(default_factory=list)
     """The exported services that the peer can call through our gateways."""
-    bad_chains: list[str] = field(default_factory=list)
+    bad_chains: dict[str, str] = field(default_factory=dict)
+    """The exported services whose chains the gateways do not serve, with the reason."""
     closed: list[str] = field(default_factory=list)
     """The targets of the offered services that admit no service of the peer."""
     intended: list[str] = field(default_factory=list)
@@ -158,7 +161,7 @@ class ServiceReader:
         for row in (yield from self._store.catalog_of(peer).service_dump()).value:
             name = row.service.proxy.destination_service_name or row.service.service
             imported.add(name)
-            if row.service.kind != TYPICAL and connect_target(row.service) and health_of(row)[0]:
+            if connect_target(row.service) and health_of(row)[0]:
                 reachable.add(name)
             yield
         found.imported, found.reachable = sorted(imported), sorted(reachable)
@@ -168,12 +171,13 @@ class ServiceReader:
     def _add_exports(self, found: Services, peer: str) -> Steps[None]:
         exports = (yield from self._store.exports.to_peer(peer, self._datacenter)).value
         found.exported, found.offered = exports.names, sorted(exports.chains)
-        find, may_read = self._store.config_entries.find, self._authorizer.intention_read
-        found.bad_chains = [
-            name
-            for name in exports.services
-            if name not in exports.chains and any(find(kind, name) for kind in _CHAIN_KINDS)
-        ]
+        entries = ChainEntries.of(self._store.config_entries.find)
+        for name in sorted(
+            routed_names(self._store.tables) & {*exports.services} - {*exports.chains}
+        ):
+            found.bad_chains[name] = chain_problem(name, entries) or _BAD_CHAIN
+            yield
+        may_read = self._authorizer.intention_read
         targets = {name for chain in exports.chains.values() for name, _ in chain.targets}
         for name in filter(may_read, sorted(targets)):
             entry = IntentionMatchEntry(DEFAULT_NAMESPACE, name)

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 
+from msgspec import field
+
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import Remedy, remedy_text
 
@@ -92,8 +94,8 @@ class PeerRow(ReportRecord, frozen=True):
     trust_domain: str = ""
     imported: tuple[str, ...] = ()
     exported: tuple[str, ...] = ()
-    bad_chains: tuple[str, ...] = ()
-    """The exported services whose discovery chain cannot be offered to a peer."""
+    bad_chains: dict[str, str] = field(default_factory=dict)
+    """The exported services whose discovery chain cannot be offered to a peer, with the reason."""
     problems: tuple[PeerProblem, ...] = ()
 
 
