@@ -117,6 +117,7 @@ class ServerCore:
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
         """Ask all datacenters how they are, for at most `STATUS_S`, and diagnose the peerings."""
+        report: FederationStatus
         report, peering = await gather_in_order(
             self.server.status_reporter.report(token),
             self.server.peering_reporter.report(token, authorizer),

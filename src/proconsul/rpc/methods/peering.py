@@ -30,7 +30,6 @@ INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",
 INTERNAL_LIST_EXPORTS = Method("Internal.ListExports", o.DCSpecificRequest, pr.IndexedExports)
 INTERNAL_LIST_IMPORTS = Method("Internal.ListImports", o.DCSpecificRequest, pr.IndexedImports)
 
-
 # Consul has neither. Any server diagnoses the peerings, and asks the leader only about the streams.
 INTERNAL_PEERING_STATUS = Method("Internal.PeeringStatus", o.DCSpecificRequest, ServerReport,
     Routing.DATACENTER, is_synchronous=False)
