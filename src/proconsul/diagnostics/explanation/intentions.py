@@ -9,6 +9,7 @@ from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
 from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
+from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
@@ -17,8 +18,10 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.rules import REQUIRE_JWT, grant_of
+from proconsul.domain.mesh.rules import REQUIRE_JWT, grant_of, of_cluster
+from proconsul.domain.peering.names import imported_name
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.peering.status import remedies
 from proconsul.rpc import methods
 
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
@@ -27,6 +30,7 @@ _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_
 def intention_hop(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Hop:
     """Evaluates by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
     hop, source = Hop("intention", datacenter), facts.call.source
+    peer = facts.call.source_peer
     entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
     found = facts.get(
@@ -37,13 +41,15 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
     matching = [
         intention
-        for intention in found.response.matches[0] or ()
-        if ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None
+        for intention in of_cluster(found.response.matches[0] or (), peer)
+        if intention.source_name in {source, ixn.WILDCARD}
     ]
     remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."
+    if peer:
+        remedy = f"Allow it: {remedy_text(remedies.allow(datacenter, source, peer, service))}."
     if not matching:
         return _by_default(facts, hop, service, remedy)
-    name = f"The intention {matching[0].source_name} => {matching[0].destination_name}"
+    name = f"The intention {imported_name(matching[0].source_name, peer)} => {matching[0].destination_name}"
     if condition := matching[0].unsupported_condition:
         reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
         return hop.fails("denied", reason, f"Remove {condition} from the service-intentions entry.")
@@ -71,7 +77,8 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
     )
     if found.error:
         return found.unknown_hop(hop, f'service:read on "{service}"')
-    if found.response.allowed != facts.default_allows:
+    # The servers answer for our own service of that name, whose intentions are not a peer's.
+    if found.response.allowed != facts.default_allows and not facts.call.source_peer:
         reason = (
             "No intention matches, and this agent and the servers have different default policies."
         )

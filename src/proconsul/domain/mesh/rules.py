@@ -76,6 +76,17 @@ def _require(
     return [IntentionPermission(REQUIRE_JWT, permission.http, IntentionJWTRequirement(usable))]
 
 
+def of_cluster(intentions: Iterable[Intention], peer: str) -> list[Intention]:
+    """Returns the intentions for the callers of one peer, or with "" for our own. `*` matches no others."""
+    return [
+        intention
+        for intention in intentions
+        if go_lower(intention.source_peer or "") == go_lower(peer)
+        and intention.source_namespace in {kinds.DEFAULT_NAMESPACE, kinds.WILDCARD}
+        and not replace(intention, source_peer="").is_foreign
+    ]
+
+
 def allowed_destinations(
     intentions: Iterable[Intention], services: Iterable[str], *, default_allows: bool
 ) -> list[str]:
