@@ -11,10 +11,8 @@ import ssl
 from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
 
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import Encoding
-from google.protobuf.message import Message
+from cryptography.x509 import Version
+from google.protobuf.message import DecodeError, Message
 from msgspec.structs import astuple, replace
 
 from proconsul.domain.catalog import types as c
@@ -28,15 +26,15 @@ from proconsul.domain.peering.protobuf import from_message
 from proconsul.domain.peering.service_names import SIDECAR_SUFFIX, claimed_domain
 from proconsul.domain.peering.token import ADDRESSES_MAX
 from proconsul.domain.peering.types import TrustBundle
-from proconsul.proto import parse, peering_pb2
+from proconsul.pki import certificates as pki
+from proconsul.proto import peering_pb2
 from proconsul.proto.peer_resources_pb2 import Instance, Names
 from proconsul.util.address import host_port, is_ip, parse_host_port
-from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
 
 M = TypeVar("M", bound=Message)
 
-_CHECKS_MAX = 64
+_CHECKS_MAX, _CHAIN_MAX = 64, 8
 _PORTS = range(65536)
 _MESH_NAME = re.compile(r"[\w-][\w.-]*", re.ASCII)
 """These names appear in those of Envoy's resources."""
@@ -71,9 +69,9 @@ def decode(type_: type[M], payload: bytes, bytes_max: int) -> M:
     """Returns the message. Fields that our schema lacks are ignored."""
     require(len(payload) <= bytes_max, f"{len(payload)} bytes exceed the limit of {bytes_max}")
     try:
-        return parse(type_, payload)
-    except WireError as error:
-        raise DomainError(str(error)) from error
+        return type_.FromString(payload)  # `proto.parse` is slow for many unknown fields
+    except DecodeError as error:
+        raise DomainError(f"malformed protobuf message {type_.__name__}") from error
 
 
 def mesh_name_of(resource_id: str) -> str:
@@ -202,22 +200,18 @@ def read_bundle(payload: bytes, peer: str) -> TrustBundle:
 
 def _canonical_root(pem: str) -> str:
     """Encodes a root anew. Envoy rejects a whole listener for one bad PEM, so two parsers must accept it."""
+    blocks = pem.split("-----BEGIN")[1:]
+    require(0 < len(blocks) <= _CHAIN_MAX, f"a root must have 1 to {_CHAIN_MAX} certificates")
     try:
-        chain = x509.load_pem_x509_certificates(pem.encode())
+        chain = [pki.load_certificate(f"-----BEGIN{block}") for block in blocks]
         for certificate in chain:
-            # These parts are only parsed when they are read.
-            _ = certificate.subject, certificate.issuer, certificate.public_key()
-            constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
-            is_current = certificate.version is x509.Version.v3
-            require(constraints.value.ca and is_current, "a root is not the certificate of a CA")
-        encoded = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
+            pki.public_key_of(certificate)  # OpenSSL takes seconds to load some other keys
+            is_authority = pki.is_authority(certificate) and certificate.version is Version.v3
+            require(is_authority, "a root is not the certificate of a CA")
+        encoded = "".join(map(pki.pem_of, chain))
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=encoded)
-    except _CERTIFICATE_ERRORS as error:
-        raise DomainError("a root is not a well-formed certificate of a CA") from error
+    except (pki.CertificateError, ssl.SSLError) as error:
+        raise DomainError(
+            "a root is not a well-formed certificate with an EC or RSA key"
+        ) from error
     return encoded
-
-
-_CERTIFICATE_ERRORS = (
-    ValueError, TypeError, KeyError, ssl.SSLError, UnsupportedAlgorithm, x509.ExtensionNotFound,
-    x509.DuplicateExtension, x509.InvalidVersion, x509.UnsupportedGeneralNameType,
-)  # fmt: skip

@@ -23,6 +23,7 @@ from proconsul.util.gocase import go_lower
 
 BATCH_BYTES = 32 << 10
 """A transaction is closed when it reaches this size."""
+_VISIT_BYTES = 4
 _PLACEHOLDER = "proconsul-virtual-ip-release"
 
 
@@ -38,11 +39,12 @@ class ImportLog:
     ) -> None:
         self._context, self._peering, self._has_ended = context, peering, has_ended
         self._key = go_lower(peering.name)
+        self._empty = Tables(is_imported=True)
 
     @property
     def catalog(self) -> Tables:
         """The peer's rows as they are now."""
-        return self._context.store.tables.imported.get(self._key) or Tables(is_imported=True)
+        return self._context.store.tables.imported.get(self._key, self._empty)
 
     async def settle(self) -> Peering:
         """Returns the peering once no write to it or to its catalog is in flight."""
@@ -78,6 +80,11 @@ class ImportLog:
         names = {c.mesh_name(op.service.service) for op in ops if op.service} - {""}
         if any(virtual_ips.find(t, name, self._key) is None for name in names):
             await asyncio.sleep(_allocation_delay_s(t))
+        # The state machine visits all instances of a node if that changes, or loses one of them.
+        nodes = {op.node.node.node for op in ops if op.node}
+        nodes |= {op.service.node for op in ops if op.service and op.service.verb == "delete"}
+        visited = sum(len(self.catalog.services.get(go_lower(node), ())) for node in nodes)
+        size_bytes += _VISIT_BYTES * visited
         request = TxnRequest(datacenter=self._context.datacenter, ops=ops)
         outcome = await self.write(MessageType.TXN, lambda _: request, size_bytes)
         if errors := getattr(outcome, "errors", None):

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.kv.txn import TxnCheckOp, TxnNodeOp, TxnOp, TxnServiceOp
@@ -24,6 +23,8 @@ Change = list[TxnOp]
 """The operations for one instance, which belong in one transaction."""
 
 _ROW_BYTES, _ITEM_BYTES, _INDEXED_ITEM_BYTES = 1024, 128, 640
+_CHAR_BYTES = 4
+"""One emoji makes Python use this many bytes for each character of a string."""
 
 
 @dataclass
@@ -52,7 +53,8 @@ def _memory_bytes(row: c.Node | c.NodeService | None) -> int:
         shared = shared_service(row)
         indexed = len(shared.tags or ()) + len(shared.tagged_addresses or ())
         fixed = 2 * _ROW_BYTES + _INDEXED_ITEM_BYTES * indexed
-    return fixed + 2 * len(encode(shared)) + _ITEM_BYTES * size_of(shared).values
+    size = size_of(shared)
+    return fixed + _CHAR_BYTES * size.chars + _ITEM_BYTES * size.values
 
 
 class Plan:
@@ -117,7 +119,7 @@ class Plan:
         service, check, checks = row.service, overall_check(row), self._checks.get(key, [])
         # A renamed instance would leave the index of its former name behind.
         if old is not None and (old.service, old.id) != (service.service, service.id):
-            yield self._deletion(row.node.node, old)
+            yield service_deletion(row.node.node, old.id, self._peer)
             old, checks = None, []
         if old is None or not shared_service(old).is_same(service):
             yield TxnOp(service=TxnServiceOp("set", row.node.node, service))
@@ -127,10 +129,6 @@ class Plan:
         # The state machine copies the tags of the service to the check when that is written.
         if check and not any(map(replace(check, service_tags=service.tags).is_same, checks)):
             yield TxnOp(check=TxnCheckOp("set", check))
-
-    def _deletion(self, node: str, service: c.NodeService) -> TxnOp:
-        row = c.NodeService(id=service.id, peer_name=self._peer)
-        return TxnOp(service=TxnServiceOp("delete", node, row))
 
     def _reserve(
         self,
@@ -155,11 +153,16 @@ class Plan:
         self._usage.instances -= 1
         self._usage.memory_bytes -= _memory_bytes(services[key[1]])
         if len(services) + self._added[key[0]]:
-            self.changes.append([self._deletion(name, services[key[1]])])
+            self.changes.append([service_deletion(name, services[key[1]].id, self._peer)])
         else:
             self._nodes[key[0]] = None
             self._usage.memory_bytes -= _memory_bytes(node)
             self.changes.append([node_deletion(name, self._peer)])
+
+
+def service_deletion(node: str, service_id: str, peer: str) -> TxnOp:
+    """Returns the operation that deletes a peer's instance with its checks."""
+    return TxnOp(service=TxnServiceOp("delete", node, c.NodeService(id=service_id, peer_name=peer)))
 
 
 def node_deletion(name: str, peer: str) -> TxnOp:

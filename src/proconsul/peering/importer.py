@@ -6,8 +6,11 @@ refused. Otherwise one odd instance would freeze its whole service.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from ipaddress import ip_address
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -24,16 +27,19 @@ from proconsul.mesh.virtual_ips import allocation
 from proconsul.peering import import_checks as checks
 from proconsul.peering.import_checks import require, shown
 from proconsul.peering.import_log import ImportLog
-from proconsul.peering.import_plan import Plan, Usage, measure, node_deletion
+from proconsul.peering.import_plan import Plan, Usage, measure, node_deletion, service_deletion
 from proconsul.proto.peer_resources_pb2 import ExportedService, Names
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, map_rows
 
+T = TypeVar("T")
+
 HIDDEN_LINKS_MAX = 10_000
 """The state machine links each imported name to the wildcards of ingress gateways, and never unlinks it."""
 _LIST_BYTES_MAX = 1 << 20
+_SMALL_NODE_INSTANCES = 8
 
 
 class Importer:
@@ -52,7 +58,7 @@ class Importer:
     async def apply(self, resource_url: str, resource_id: str, payload: bytes) -> None:
         """Stores a resource. It writes nothing if that is unchanged, and waits if the peer writes too much.
 
-        Raises `DomainError` with the text of a NACK, and Raft's errors.
+        Raises `DomainError` with the text of a NACK, `TimeoutError` and Raft's errors.
         """
         peering = await self._log.settle()
         match resource_url:
@@ -82,7 +88,7 @@ class Importer:
         items = checks.decode(ExportedService, payload, r.RESOURCE_BYTES_MAX).instances
         mesh_name = checks.mesh_name_of(name)
         require(len(items) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} instances")
-        rows, problem = await run_steps(self._read(name, items), internal=True)
+        rows, problem = await _compute(self._read(name, items))
         if rows and go_lower(name) not in self._log.catalog.service_names:
             self._admit_name(mesh_name)
         if rows and mesh_name:
@@ -126,9 +132,9 @@ class Importer:
         generation = self._store.peerings.all().watch.generation
         if usage is None or generation != self._generation:
             await self._log.repair_virtual_ips()  # an earlier stream may have ended before it
-            usage = await run_steps(measure(self._log.catalog), internal=True)
+            usage = await _compute(measure(self._log.catalog))
         plan = Plan(self._log.catalog, self._name, name, usage)
-        await run_steps(plan.replace_instances(rows), internal=True)
+        await _compute(plan.replace_instances(rows))
         await self._log.commit(plan.changes)
         changed = map(go_lower, {name, *plan.displaced})
         await self._log.repair_virtual_ips({key.removesuffix(SIDECAR_SUFFIX) for key in changed})
@@ -139,7 +145,7 @@ class Importer:
         """Deletes the services that the list lacks."""
         names = checks.decode(Names, payload, _LIST_BYTES_MAX).names
         require(len(names) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} names")
-        listed = set(await run_steps(map_rows(names, go_lower), internal=True))
+        listed = set(await _compute(map_rows(names, go_lower)))
         self.imported = sorted(set(filter(checks.is_plain, names)))[: r.SERVICES_MAX]
         for key in sorted(self._log.catalog.service_names):
             if key.removesuffix(SIDECAR_SUFFIX) not in listed:
@@ -194,6 +200,21 @@ async def remove_imported(context: ServerContext, peering: p.Peering) -> None:
     if go_lower(peering.name) in context.store.tables.trust_bundles:
         request = p.NameRequest(peering.name)
         await log.write(MessageType.PEERING_TRUST_BUNDLE_DELETE, lambda _: request, 0)
-    nodes = [node.node for node in log.catalog.nodes.values()]
-    await log.commit([node_deletion(node, peering.name)] for node in nodes)
+    with suppress(DomainError):  # this only keeps the deletions of the nodes small
+        await log.commit(
+            [service_deletion(node, service.id, peering.name)]
+            for node, services in list(log.catalog.services.items())
+            if len(services) > _SMALL_NODE_INSTANCES
+            for service in list(services.values())
+        )
+    await log.commit([node_deletion(node, peering.name)] for node in list(log.catalog.nodes))
     await log.repair_virtual_ips()
+
+
+async def _compute(steps: Steps[T]) -> T:
+    """Runs the steps and then pauses as long, so that a peer gets at most half of the leader's time."""
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    result = await run_steps(steps, internal=True)
+    await asyncio.sleep(clock() - began)
+    return result

@@ -8,6 +8,7 @@ are not native. By those of 1.8, both mean all services, and `effective_links` c
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from operator import attrgetter
 
 from msgspec import UNSET, UnsetType
@@ -32,7 +33,14 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceConfigEntry,
 )
 from proconsul.domain.mesh.gateways import GatewayService, services_behind
-from proconsul.state.tables import GATEWAY_SERVICES, GatewayKey, InstanceKey, Tables, entry_key
+from proconsul.state.tables import (
+    GATEWAY_SERVICES,
+    PEERINGS,
+    GatewayKey,
+    InstanceKey,
+    Tables,
+    entry_key,
+)
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 
@@ -115,7 +123,16 @@ def effective_links(t: Tables, keys: Iterable[GatewayKey]) -> Iterator[GatewaySe
                 named[gateway] = {(go_lower(link.service.name), link.port) for link in links}
             if (name, port) not in named[gateway] and not _is_destination(t, name):
                 continue
-        yield row
+        yield _spelled_locally(t, row) if row.from_wildcard and t.max_index(PEERINGS) else row
+
+
+def _spelled_locally(t: Tables, row: GatewayService) -> GatewayService:
+    """An imported sidecar rewrites the row of our service, perhaps with its name in other letters."""
+    key, name = go_lower(row.service.name), row.service.name
+    sidecars = (t.services[node][at] for node, at in t.connect_names.get(key, ()))
+    spellings = chain(t.service_names.get(key, {}).values(), map(mesh_name, sidecars))
+    first = next(spellings, name)
+    return row if first == name or name in spellings else replace(row, service=ServiceName(first))
 
 
 def wake_wildcards(tx: Transaction, instance: NodeService) -> None:
