@@ -110,7 +110,7 @@ async def test_a_new_peer_cannot_claim_a_taken_domain_with_its_own_root(leader: 
 
 
 async def test_a_leaf_is_no_root(leader: Leader, tmp_path: Path) -> None:
-    leaf = Path(certs.TestAuthority(tmp_path).client("dc1").cert_file).read_text()
+    leaf = Path(certs.TestAuthority(tmp_path).client("dc1").certificate).read_text()
     with pytest.raises(DomainError, match="not the certificate of a CA"):
         await (await leader.importer()).apply(*bundle(EAST, leaf))
 
@@ -191,7 +191,7 @@ def test_a_transaction_cannot_read_imported_rows_with_the_permissions_for_ours()
     [
         ("SERVICES_MAX", 3, "limit of 3 services"),
         ("INSTANCES_MAX", 7, "limits of 7 instances"),
-        ("MEMORY_BYTES_MAX", 40_000, "MiB for one peer"),
+        ("MEMORY_BYTES_MAX", 20_000, "MiB for one peer"),
     ],
 )
 async def test_a_limit_holds_across_streams(

@@ -185,10 +185,13 @@ async def test_a_deletion_leaves_nothing_of_the_peer_and_all_of_another(leader: 
     leader.log.clear()
     await leader.delete("east")
     t = leader.store.tables
-    assert {*t.imported, *t.trust_bundles, *(peer for peer, _ in t.virtual_ips)} == {"west"}
+    assert {*t.trust_bundles, *(peer for peer, _ in t.virtual_ips)} == {"west"}
     assert len(leader.instances("db", "west")) == 300
     assert len(leader.log) > 6
-    assert b"peer.east:" not in b"".join(leader.fsm.snapshot())
+    left = [
+        name for name, rows in vars(leader.catalog()).items() if isinstance(rows, dict) and rows
+    ]
+    assert (left, len(leader.catalog().index)) == (["index"], 6)  # Consul keeps them too
 
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.011, 0.05, 0.15, 0.3])
@@ -204,7 +207,7 @@ async def test_no_write_follows_the_deletion_of_the_peering(leader: Leader, dela
     for resource in (service(*rows), bundle(), servers("h:1")):
         with pytest.raises(DomainError, match="deleted or replaced"):
             await east.apply(*resource)
-    assert not leader.store.tables.imported
+    assert not leader.catalog().nodes
 
 
 async def test_a_restore_does_not_leave_the_importer_with_an_old_count(leader: Leader) -> None:
