@@ -13,6 +13,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL
+from proconsul.net.stream import PushStream
 from proconsul.util.errors import ProconsulError
 
 
