@@ -61,7 +61,8 @@ class GrpcInterface:
     async def start(self) -> None:
         """Returns when the ports are open. A port that is taken is logged, and tried again."""
         _ = self._scope.supervise("grpc", self._listen)
-        _ = self._scope.supervise("xds", self._start_xds)
+        if self._config.addresses.grpc or self._config.addresses.grpc_tls:
+            _ = self._scope.supervise("xds", self._start_xds)
         await self._has_tried.wait()
 
     async def _listen(self) -> None:
@@ -76,12 +77,13 @@ class GrpcInterface:
                     await ports.listen(address)
             finally:
                 self._has_tried.set()
-            addresses = ", ".join(map(format_address, (*plain, *with_tls)))
-            log.info(
-                "Started gRPC server: addresses=%s tls=%s",
-                addresses,
-                bool(self._secure and with_tls),
-            )
+            if addresses := ", ".join(map(format_address, (*plain, *with_tls))):
+                has_tls = bool(self._secure and with_tls)
+                log.info("Started gRPC server: addresses=%s tls=%s", addresses, has_tls)
+            if config.peering_port:
+                from proconsul.app.peer_port import serve_peers
+
+                await serve_peers(self._server, self._agent.connect.leaves, ports)
             await asyncio.Event().wait()
 
     async def _serve(self, stream: PushStream) -> None:

@@ -11,6 +11,7 @@ from functools import partial
 
 from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.config.tls import openssl_ciphers
+from proconsul.domain.peering.names import is_server_name
 from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.net import trust
 from proconsul.net.http.tls_listener import ALPN
@@ -45,7 +46,13 @@ def grpc_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
     context = https_context(tls, auto)
     context.set_alpn_protocols(["h2"])
     context.options |= ssl.OP_NO_RENEGOTIATION
+    context.sni_callback = _refuse_peers
     return context
+
+
+def _refuse_peers(_connection: object, name: str | None, _context: object) -> int | None:
+    """Mesh gateways pass this name on from anywhere, so it must never lead to xDS or the other services."""
+    return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME if name and is_server_name(name) else None
 
 
 class SecurePorts:

@@ -34,6 +34,7 @@ from proconsul.gossip.pool import PoolEvent
 from proconsul.net.tls_config import TlsContexts
 from proconsul.peering.restore import peering_amendment
 from proconsul.peering.status.reporter import PeeringReporter
+from proconsul.peering.streams import Streams
 from proconsul.peering.tracker import StreamTracker
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
@@ -47,6 +48,7 @@ from proconsul.rpc.table import EndpointTable, Method, RequestT, ResponseT
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import load
 from proconsul.server import departure, lost_state
 from proconsul.server.acl.source import resolver, store_source
 from proconsul.server.bootstrap import Bootstrapper, bootstrap_alone
@@ -78,6 +80,8 @@ from proconsul.wire.raft import Suffrage
 if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
     from proconsul.net.stream import PushStream
+    from proconsul.peering.acceptor import Acceptor
+    from proconsul.rpc.grpc.service import GrpcMethod
 
 log = logging.getLogger("proconsul.server")
 
@@ -183,6 +187,7 @@ class Server:
         self.gateway_publisher = FederationStateAntiEntropy(self.context)
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.peer_streams = StreamTracker()
+        self.peer_sessions = Streams(self.context, self.peer_streams)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
         self.membership_exchange = MembershipExchange(
             self.context,
@@ -242,6 +247,7 @@ class Server:
             self.routes,
             self.publisher,
             self.membership_exchange.serve,
+            self._peering_methods,
         )
 
     # -- composition -----------------------------------------------------------------------
@@ -280,6 +286,16 @@ class Server:
             self.routes.check_write,
             self.acl.accessor,
         )
+
+    async def peer_acceptor(self) -> Acceptor:
+        """Returns the methods that peers call. It loads protobuf."""
+        await load("proconsul.peering.acceptor")
+        from proconsul.peering.acceptor import Acceptor
+
+        return Acceptor(self.peer_sessions, self.routes.leader, self._direct)
+
+    async def _peering_methods(self) -> list[GrpcMethod]:
+        return [(await self.peer_acceptor()).exchange_method()]
 
     def _leader_routines(self) -> LeaderRoutines:
         return LeaderRoutines(

@@ -63,7 +63,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
-        peering(context, server.peer_streams, server.raft),
+        peering(context, server.peer_sessions, server.raft),
         key_value_store(context),
         sessions(context),
         streaming(

@@ -82,7 +82,7 @@ def _protected_machine(agent: Agent, config: AgentConfig) -> ProtectedMachine | 
         return None
     own = config.addresses
     for_clients = (*own.dns, *own.http, *own.https, *own.grpc, *own.grpc_tls)
-    of_servers = (own.rpc_bind, own.serf_wan_bind) if config.server else ()
+    of_servers = (own.rpc_bind, own.serf_wan_bind, *own.peering) if config.server else ()
     listeners = tuple(
         row for row in (*for_clients, own.serf_lan_bind, *of_servers) if isinstance(row, tuple)
     )

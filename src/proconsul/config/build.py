@@ -19,7 +19,7 @@ from proconsul.config import (
     tls,
     ui_metrics,
 )
-from proconsul.config.addresses import AddressBuilder
+from proconsul.config.addresses import AddressBuilder, is_any
 from proconsul.config.definitions import (
     bootstrap_entries,
     check_body,
@@ -32,6 +32,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import Ports
 from proconsul.settings.raft import RaftSection
 from proconsul.settings.telemetry import Logging, Telemetry
+from proconsul.util.address import is_ip
 
 GRPC_TLS_PORT = 8503
 
@@ -71,7 +72,8 @@ def build(
         telemetry=_telemetry(config.telemetry, warnings),
         log=_logging(config.log),
     )
-    return tls.with_legacy_grpc(_with_definitions(config, merged), merged, warnings)
+    config = tls.with_legacy_grpc(_with_definitions(config, merged), merged, warnings)
+    return _with_peering_port(config, merged, addresses)
 
 
 def _in_dev_mode(config: AgentConfig, merged: Merged) -> AgentConfig:
@@ -146,12 +148,31 @@ def _ports(config: AgentConfig, merged: Merged, warnings: list[str]) -> Ports:
         ports = replace(ports, grpc_tls=GRPC_TLS_PORT)
     for name, files in (("https", config.tls_https), ("grpc_tls", config.tls_grpc)):
         if getattr(ports, name) > 0 and not (files.has_certificate or config.auto_encrypt.tls):
+            for_peers = name == "grpc_tls" and config.server and config.connect.enabled
+            served = "serves at most cluster peers" if for_peers else "is not served"
             warnings.append(
-                f"ports.{name} = {getattr(ports, name)} is not served: there is no certificate."
+                f"ports.{name} = {getattr(ports, name)} {served}: there is no certificate."
                 " Set cert_file and key_file, or remove the port"
             )
             ports = replace(ports, **{name: -1})
     return ports
+
+
+def _with_peering_port(config: AgentConfig, merged: Merged, builder: AddressBuilder) -> AgentConfig:
+    """Peers need neither a certificate in a file, nor a `client_addr` that other machines reach.
+
+    They dial the advertised address. Unless `addresses.grpc_tls` is set, a server listens there for them.
+    """
+    own = config.addresses
+    port = config.ports.grpc_tls if own.grpc_tls else merged.get("ports.grpc_tls", GRPC_TLS_PORT)
+    if not (config.server and config.connect.enabled and config.peering.enabled and port > 0):
+        return config
+    shared = {address[0] for address in own.grpc_tls if not isinstance(address, str)}
+    default = own.advertise if shared and is_any(own.bind) else own.bind
+    hosts = set(builder.many("addresses.grpc_tls") or [default]) - shared
+    listeners = () if any(map(is_any, shared)) else sorted(filter(is_ip, hosts))
+    own = replace(own, peering=tuple((host, port) for host in listeners))
+    return replace(config, addresses=own, peering_port=port)
 
 
 def _raft(raft: RaftSection, warnings: list[str]) -> RaftSection:

@@ -83,6 +83,10 @@ class TlsEofError(TlsError):
         self.before_server_hello = before_server_hello
 
 
+class TlsUnservedNameError(TlsError):
+    """The peer has no certificate for the name that we asked for (SNI)."""
+
+
 class TlsAlpnError(TlsError):
     """The peers have no application protocol in common."""
 
@@ -127,7 +131,7 @@ def translate(error: ssl.SSLError) -> TlsError:
     if reason in _NO_ALPN:
         return TlsAlpnError("the peer accepts none of the application protocols offered")
     if reason in _NO_NAME:
-        return TlsError("the peer does not serve the name asked for (SNI)")
+        return TlsUnservedNameError("the peer does not serve the name asked for (SNI)")
     if reason in _NOT_TLS:
         return TlsProtocolError("the peer does not speak TLS on this port")
     kind = TlsHandshakeAlertError if reason == "SSLV3_ALERT_HANDSHAKE_FAILURE" else TlsProtocolError

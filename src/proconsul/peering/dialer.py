@@ -1,14 +1,200 @@
-"""The side of a peering that has used the token, and connects to the other."""
+"""The side of a peering that has used the token, and connects to the other (`leader_peering.go`).
+
+A follower of the acceptor names its leader's address. Like Consul we ignore that, and try the known addresses
+in turn: it is the port for RPC, and a hostile peer could name any host. Importing this loads protobuf.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import itertools
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.mesh.ca.spiffe import is_server_uri
 from proconsul.domain.peering.types import Peering
+from proconsul.net import tcp, tls_errors, trust
+from proconsul.net.stream import StreamError
+from proconsul.net.tls import client_handshake
+from proconsul.peering import protocol
+from proconsul.peering.addresses import through_gateways
+from proconsul.peering.session import Session
 from proconsul.peering.tracker import Cause, PeerError
+from proconsul.proto import peering_pb2
+from proconsul.proto import peerstream_pb2 as pb
+from proconsul.rpc.grpc.call import REQUEST_BYTES_MAX
+from proconsul.rpc.grpc.client import GrpcClient
+from proconsul.runtime.backoff import Backoff
 from proconsul.server.context import ServerContext
+from proconsul.util.address import host_port, parse_host_port
+from proconsul.util.errors import ConfigError, ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.peering.streams import Streams
+
+T = TypeVar("T")
+
+CONNECT_S, HANDSHAKE_S, OPEN_S = 2.0, 5.0, 10.0
+EXCHANGE_S = 7.5
+"""The time for all attempts. A local gateway needs a moment to learn its route to a new peer."""
+RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
+FOLLOWERS_MAX = 4
+"""How often a gateway or a load balancer is tried again immediately, because it has chosen a follower."""
+DIRECT_EVERY = 4
+"""Beside local gateways, every fourth round also tries one address of the peer. That usually times out."""
+_BY_RELEVANCE = (Cause.UNREACHABLE, Cause.NO_LEADER, Cause.UNTRUSTED)
+"""A round reports the last of these causes that it has met, and any other in preference."""
 
 
 async def exchange_secret(
     context: ServerContext, peering: Peering, establishment_secret: str
 ) -> str:
-    """Trades the token's secret for that of the stream. Raises `PeerError`."""
-    raise PeerError(Cause.UNREACHABLE, "the stream is not built yet")
+    """Trades the token's secret for that of the stream, within `EXCHANGE_S`. Raises `PeerError`."""
+    request = pb.ExchangeRequest(
+        peering_id=peering.peer_id, establishment_secret=establishment_secret
+    )
+
+    async def exchange(client: GrpcClient) -> str:
+        with client.call(protocol.EXCHANGE_SECRET) as call:
+            data = await call.unary(request.SerializeToString(), REQUEST_BYTES_MAX)
+        if not is_uuid(secret := protocol.decode(pb.ExchangeResponse, data).stream_secret):
+            raise PeerError(Cause.PROTOCOL, "the peer's secret is not a UUID")
+        return secret
+
+    backoff, failure = Backoff(RETRY_S_MIN, 0.5), PeerError(Cause.UNREACHABLE, "no response")
+    with suppress(TimeoutError):
+        async with asyncio.timeout(EXCHANGE_S):
+            for round_ in itertools.count():
+                try:
+                    return await _first_success(context, peering, round_, exchange)
+                except PeerError as error:
+                    failure = error
+                if failure.cause is Cause.SECRET_REFUSED:
+                    raise PeerError(Cause.TOKEN_REFUSED, "invalid peering establishment secret")
+                await backoff.wait()
+    raise failure
+
+
+async def keep_stream(streams: Streams, peering_id: str, secret: str) -> None:
+    """Opens the stream again and again, until the peering has ended or has another secret."""
+    context, peerings = streams.context, streams.context.store.peerings
+    backoff, clock = Backoff(RETRY_S_MIN, RETRY_S_MAX), asyncio.get_running_loop().time
+    for round_ in itertools.count():
+        peering, began = peerings.with_id(peering_id).value, clock()
+        if peering is None or peerings.stream_secret(peering_id) != secret:
+            return
+        try:
+            await _first_success(
+                context, peering, round_, partial(_stream, streams, peering, secret)
+            )
+            if clock() - began > RETRY_S_MAX:
+                backoff.reset()
+        except PeerError as error:
+            streams.report(peering, error)
+        await backoff.wait()
+
+
+async def _stream(streams: Streams, peering: Peering, secret: str, client: GrpcClient) -> None:
+    """Returns when the stream has ended. Raises only if the acceptor does not open it."""
+    context = streams.context
+    remote = peering_pb2.RemoteInfo(datacenter=context.datacenter)
+    if locality := context.config.locality:
+        remote.locality.region = locality.get("region", "")
+        remote.locality.zone = locality.get("zone", "")
+    hello = pb.Open(peering_id=peering.peer_id, secret=secret, remote=remote)
+    with client.call(protocol.STREAM_RESOURCES) as call:
+        async with asyncio.timeout(OPEN_S):
+            await call.send(pb.ReplicationMessage(open=hello).SerializeToString())
+            first = await call.receive(protocol.MESSAGE_BYTES_MAX)
+        if first is None:
+            raise StreamError("the peer has closed the stream")
+        record = streams.tracker.record(peering.id)
+        session = Session(context, peering, secret, call, record, call.end_requests)
+        with suppress(ProconsulError, TimeoutError):  # `serve` has recorded it
+            await streams.serve(peering, session, first)
+
+
+async def _first_success(
+    context: ServerContext, peering: Peering, round_: int, use: Callable[[GrpcClient], Awaitable[T]]
+) -> T:
+    """Tries the addresses in turn, until `use` returns. Raises the most relevant `PeerError`."""
+    tls = await asyncio.to_thread(_tls_context, peering)
+    addresses, lacks_gateway = _addresses(context, peering, round_)
+    failures: list[PeerError] = []
+    for address in addresses:
+        for _ in range(1 + (FOLLOWERS_MAX if len(addresses) <= 2 else 0)):
+            try:
+                client = await _connect(address, peering.peer_server_name, tls)
+                try:
+                    return await use(client)
+                finally:
+                    await client.aclose()
+            except (ProconsulError, TimeoutError) as error:
+                failure = protocol.diagnose(error)
+            if failure.cause is Cause.SECRET_REFUSED:
+                raise failure
+            failures.append(PeerError(failure.cause, f"{address}: {failure}"))
+            if failure.cause is not Cause.NO_LEADER:
+                break
+    failure = max(failures, key=lambda error: (*_BY_RELEVANCE, error.cause).index(error.cause))
+    if lacks_gateway and failure.cause is Cause.UNREACHABLE:
+        raise PeerError(Cause.NO_LOCAL_GATEWAY, str(failure))
+    raise failure
+
+
+def _addresses(context: ServerContext, peering: Peering, round_: int) -> tuple[list[str], bool]:
+    """Returns the addresses for one round, and True if it should use a local gateway but there is none."""
+    direct = context.rng.sample(peering.addresses, len(peering.addresses))
+    if not through_gateways(context.store).value:
+        return direct, False
+    gateways = context.store.catalog.mesh_gateways().value
+    gateways = sorted(gateways, key=lambda row: (not row.is_passing, context.rng.random()))
+    local = [host_port(gateway.best_address(wan=False)) for gateway in gateways]
+    if not local:
+        return direct, True
+    return local + (direct[:1] if round_ % DIRECT_EVERY == DIRECT_EVERY - 1 else []), False
+
+
+def _tls_context(peering: Peering) -> ssl.SSLContext:
+    """Without roots, no certificate is trusted. Consul would send the secret in plaintext then."""
+    try:
+        context = trust.client_context(peering.peer_ca_pems or (), check_name=False)
+    except ConfigError:
+        raise PeerError(Cause.UNTRUSTED, "a root certificate of the peer is damaged") from None
+    context.set_alpn_protocols(["h2"])
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    return context
+
+
+async def _connect(address: str, name: str, tls: ssl.SSLContext) -> GrpcClient:
+    """Returns a connection to a server of the peer. Raises `PeerError`."""
+    now = asyncio.get_running_loop().time()
+    try:
+        plain = await tcp.connect(parse_host_port(address), now + CONNECT_S)
+        try:
+            async with asyncio.timeout_at(deadline := now + HANDSHAKE_S):
+                stream = await client_handshake(
+                    plain, tls, deadline=deadline, server_name=name, needed_name=name
+                )
+                # Consul's CA gives any DNS name to any service.
+                if not any(map(is_server_uri, stream.peer.uris)):
+                    raise tls_errors.TlsNameError(name, ())
+                return await GrpcClient(stream, name, protocol.KEEPALIVE_S).start()
+        except BaseException:
+            plain.abort()
+            raise
+    except tls_errors.TlsNameError:
+        raise PeerError(
+            Cause.UNTRUSTED, "the certificate is not one of the peer's servers"
+        ) from None
+    except (tls_errors.TlsUnknownAuthorityError, tls_errors.TlsExpiredError) as error:
+        raise PeerError(Cause.UNTRUSTED, str(error)) from error
+    except tls_errors.TlsUnservedNameError:
+        detail = "its server accepts no peers, because its datacenter has no peering"
+        raise PeerError(Cause.UNKNOWN_PEERING, detail) from None
+    except (StreamError, TimeoutError, ValueError) as error:
+        raise PeerError(Cause.UNREACHABLE, str(error) or "TLS handshake timed out") from error

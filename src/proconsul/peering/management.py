@@ -29,13 +29,13 @@ from proconsul.domain.peering import token as t
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.names import server_name
 from proconsul.peering.addresses import advertised_addresses, through_gateways
-from proconsul.peering.dialer import exchange_secret
 from proconsul.peering.tracker import Cause, PeerError, StreamTracker
 from proconsul.pki.certificates import CertificateError, load_certificate
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import refuse
 from proconsul.util.errors import ProconsulError
@@ -129,7 +129,7 @@ class Management:
         context = self._context
         refuse(t.addresses_problem(external))
         trust_domain, roots = self._identity()
-        if context.config.ports.grpc_tls <= 0:
+        if not context.config.peering_port:
             raise DomainError(
                 "TLS for gRPC must be enabled when generating peering tokens: "
                 "set ports.grpc_tls on all servers"
@@ -191,6 +191,9 @@ class Management:
                 # Our gateways learn the route from the row. An existing row keeps its roots meanwhile,
                 # so that the stream cannot send its secret to the token's author.
                 await self._write(replace(_with_route(known or peering, peering), state=""))
+            await load("proconsul.peering.dialer")
+            from proconsul.peering.dialer import exchange_secret
+
             try:
                 secret = await exchange_secret(self._context, peering, token.establishment_secret)
             except PeerError as error:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from proconsul.domain.errors import NoLeaderError
 from proconsul.net.stream import PushStream, Refusal
@@ -32,6 +34,9 @@ from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.util.address import bind_hint, host_port
 from proconsul.util.errors import ConfigError
 
+if TYPE_CHECKING:
+    from proconsul.rpc.grpc.service import GrpcMethod
+
 log = logging.getLogger("proconsul.server")
 
 
@@ -51,11 +56,12 @@ class ServerPort:
         routes: ServerRoutes,
         publisher: EventPublisher,
         on_membership: StreamHandler,
+        feature_methods: Callable[[], Awaitable[Sequence[GrpcMethod]]],
     ) -> None:
-        """`own` is the event loop on which connections are accepted."""
+        """`own` is the event loop on which connections are accepted. `feature_methods` are for gRPC."""
         config, identity = context.config, context.config.identity
         self._address, self._own, self._metrics = config.addresses.rpc_bind, own, context.metrics
-        self._forwarder = forwarder
+        self._forwarder, self._feature_methods = forwarder, feature_methods
         self._grpc_parts = context, routes, publisher, forwarder.dispatch
         listener_config = ListenerConfig(
             identity.datacenter,
@@ -134,7 +140,8 @@ class ServerPort:
             return
         # Only later versions of Consul use gRPC, so most servers never load it.
         module = await load("proconsul.server.grpc.services")
-        await module.GrpcServices(*self._grpc_parts).serve(stream, self._listener.shared, slot)
+        services = module.GrpcServices(*self._grpc_parts, await self._feature_methods())
+        await services.serve(stream, self._listener.shared, slot)
 
     async def _serve_insecure_rpc(self, stream: PushStream) -> None:
         dispatch = insecure.only_insecure(self._forwarder.dispatch)

@@ -25,6 +25,8 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
     }
     if not wan and config.wan is not None:
         tags["wan_join_port"] = str(config.wan.memberlist.advertise[1])
+    if not wan and config.peering_port:  # `grpc_port` would invite peers to a port without TLS
+        tags["grpc_tls_port"] = str(config.peering_port)
     if config.bootstrap:
         tags["bootstrap"] = "1"
     if config.bootstrap_expect:

@@ -119,6 +119,8 @@ class Addresses(Struct, frozen=True):
     https: tuple[ListenAddress, ...] = ()
     grpc: tuple[ListenAddress, ...] = ()
     grpc_tls: tuple[ListenAddress, ...] = ()
+    peering: tuple[Address, ...] = ()
+    """Where a server listens for cluster peers only, from its first peering token on."""
     rpc_bind: Address = ("", 0)
     rpc_advertise: Address = ("", 0)
     serf_lan_bind: Address = ("", 0)

@@ -254,6 +254,11 @@ class PeeringQueries:
         """Returns the secrets of a peering, which may be none. A change fires the watch of peerings."""
         return _secrets(self._tables(), peering_id)
 
+    def stream_secret(self, peering_id: str) -> str:
+        """Returns the secret with which a stream may run now, or "" if the peering has ended or has none."""
+        row, stream = with_id(self._tables(), peering_id), self.secrets(peering_id).stream
+        return stream.secret if row and not row.has_ended and stream else ""
+
     def bundles(self) -> QueryResult[list[p.TrustBundle]]:
         """Returns the trust bundles of the peerings that have not ended, by name."""
         t = self._tables()

@@ -182,10 +182,11 @@ class Metrics:
             for name in names:
                 newest.setdefault(name, Series(Aggregate()))
 
-    def forget_gauges(self, prefixes: tuple[str, ...]) -> None:
-        """Stops showing these gauges without labels to Prometheus, until they are set again."""
+    def forget_gauges(self, prefixes: tuple[str, ...], *, with_labels: bool = False) -> None:
+        """Stops showing these gauges to Prometheus until they are set again, by default only plain ones."""
         for key in list(self._newest.gauges):
-            if isinstance(key, str) and key.startswith(prefixes):
+            name = key if isinstance(key, str) else key[0] if with_labels else ""
+            if name.startswith(prefixes):
                 del self._newest.gauges[key]
 
     def counter(self, name: str, labels: Labels = ()) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_SERVER_NAME = re.compile(r"server\.[^.]+\.peering\..+", re.IGNORECASE)
+_SERVER_NAME = re.compile(r"server\.[^.]{1,255}\.peering\.[^.]{1,255}\.consul", re.IGNORECASE)
 
 
 def server_name(datacenter: str, trust_domain: str) -> str:
@@ -31,3 +31,8 @@ def split_imported_name(name: str) -> tuple[str, str]:
     """Returns the service and the peer, which is empty for a service of our own."""
     service, *place = name.rsplit(".", 2)
     return (service, place[0]) if place[1:] == ["peer"] else (name, "")
+
+
+def mentions_server_name(client_hello: bytes) -> bool:
+    """Returns True if a TLS record has such a name anywhere, which saves parsing it."""
+    return _SERVER_NAME.search(client_hello.decode("latin-1")) is not None

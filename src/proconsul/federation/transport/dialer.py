@@ -22,7 +22,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
-    from proconsul.net.stream import Stream
+    from proconsul.net.stream import PushStream
 
 log = logging.getLogger("proconsul.gateway_locator")
 
@@ -34,7 +34,7 @@ ATTEMPT_S_MAX = 5.0
 
 _OVERTAKEN = "no answer yet, although a gateway that was dialled later has answered"
 
-TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[Stream]"]
+TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[PushStream]"]
 """(gateway address, server name, ALPN name, deadline) -> verified stream. Raises `HopError` without
 datacenter and gateway, which the dialer adds, or another `ProconsulError`."""
 
@@ -75,7 +75,7 @@ class FederationDialer:
             reports=False,
         )
 
-    async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> Stream:
+    async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         """Connects directly or through the best gateway. `deadline` is a time on the event loop's clock.
 
         Raises `HopError`.
@@ -92,7 +92,7 @@ class FederationDialer:
 
     async def dial_through(
         self, gateway: Gateway, to: Destination, purpose: Purpose, deadline: float
-    ) -> Stream:
+    ) -> PushStream:
         """Connects through one gateway and reports the result to the locator. Raises `HopError`.
 
         A failure is not reported if the dial had no more than `HEAD_START_S`, as a late gossip probe may.
@@ -116,11 +116,11 @@ class FederationDialer:
 
     async def _race(
         self, gateways: Sequence[Gateway], to: Destination, purpose: Purpose, deadline: float
-    ) -> Stream:
+    ) -> PushStream:
         errors: list[HopError] = []
         waiting = list(gateways)
-        started: dict[asyncio.Task[Stream | HopError], Gateway] = {}
-        running: set[asyncio.Task[Stream | HopError]] = set()
+        started: dict[asyncio.Task[PushStream | HopError], Gateway] = {}
+        running: set[asyncio.Task[PushStream | HopError]] = set()
         async with TaskScope("dial") as scope:
             try:
                 while waiting or running:
@@ -146,8 +146,8 @@ class FederationDialer:
 
     def _report_overtaken(
         self,
-        started: Mapping[asyncio.Task[Stream | HopError], Gateway],
-        winner: asyncio.Task[Stream],
+        started: Mapping[asyncio.Task[PushStream | HopError], Gateway],
+        winner: asyncio.Task[PushStream],
         datacenter: str,
     ) -> None:
         """Reports gateways that started before the winner and have not answered. They are tried last."""
@@ -162,7 +162,7 @@ class FederationDialer:
                     self._locator.failed(gateway, datacenter, now, _OVERTAKEN)
 
 
-async def _quiet(attempt: Awaitable[Stream]) -> Stream | HopError:
+async def _quiet(attempt: Awaitable[PushStream]) -> PushStream | HopError:
     """Returns errors instead of raising them, so that the scope does not log a crashed task."""
     try:
         return await attempt
@@ -171,22 +171,22 @@ async def _quiet(attempt: Awaitable[Stream]) -> Stream | HopError:
 
 
 def _settle(
-    done: set[asyncio.Task[Stream | HopError]], errors: list[HopError]
-) -> asyncio.Task[Stream] | None:
+    done: set[asyncio.Task[PushStream | HopError]], errors: list[HopError]
+) -> asyncio.Task[PushStream] | None:
     """Returns the first successful attempt, or None. Closes the streams of other successful ones."""
-    winner: asyncio.Task[Stream] | None = None
+    winner: asyncio.Task[PushStream] | None = None
     for task in done:
         result = task.result()
         if isinstance(result, HopError):
             errors.append(result)
         elif winner is None:
-            winner = cast("asyncio.Task[Stream]", task)
+            winner = cast("asyncio.Task[PushStream]", task)
         else:
             result.abort()
     return winner
 
 
-def _discard(task: asyncio.Task[Stream | HopError]) -> None:
+def _discard(task: asyncio.Task[PushStream | HopError]) -> None:
     """Closes the stream of an attempt that succeeded too late."""
     if not task.cancelled() and task.exception() is None:
         result = task.result()

@@ -5,6 +5,7 @@ This module checks permissions. The CA itself is in `authority`, and leaf certif
 
 from __future__ import annotations
 
+import hmac
 import logging
 from functools import partial
 
@@ -15,7 +16,8 @@ from proconsul.domain import options as o
 from proconsul.domain.enrolment.auto_config import introduced_node
 from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
+from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
+from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import sign_with_root
@@ -89,8 +91,12 @@ class ConnectCa:
         identity = await self._signer.identify(request.csr)
         if isinstance(identity, SpiffeServiceId):
             authorizer.for_certificates().require("service:write", identity.service)
-        else:
+        elif isinstance(identity, AgentId):
             authorizer.require("node:write", identity.agent)
+        elif self._context.config.acl.enabled:  # Consul accepts any token with `acl:write`
+            of_servers = self._context.store.metadata.row(SERVER_TOKEN).value
+            shown = request.token.encode(errors="replace")
+            require(bool(of_servers) and hmac.compare_digest(of_servers.encode(), shown))
         return await self._signer.sign(request.csr, identity)
 
     async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:
@@ -155,7 +161,7 @@ class AutoEncryptEndpoints:
             methods.CONNECT_CA_ROOTS, o.DCSpecificRequest(datacenter=context.datacenter)
         )
         issued = await context.call(methods.CONNECT_CA_SIGN, request)
-        if issued.service_uri:  # callers of this method need no certificate of their own
+        if not issued.agent_uri:  # callers of this method need no certificate of their own
             raise RequestError(
                 "SPIFFE ID in CSR must be an agent ID: services get certificates from their agent"
             )

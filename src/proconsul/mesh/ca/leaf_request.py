@@ -9,7 +9,14 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, AgentId, SpiffeServiceId
+from proconsul.domain.mesh.ca.spiffe import (
+    DEFAULT_NAMESPACE,
+    AgentId,
+    LeafId,
+    ServerId,
+    SpiffeServiceId,
+)
+from proconsul.domain.peering.names import server_name
 
 LOCAL_NAMES = ("localhost",)
 LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
@@ -17,7 +24,7 @@ LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
 
 @dataclass(frozen=True, slots=True)
 class LeafRequest:
-    """Either `service` or `agent` is set. Requests with different tokens are different requests."""
+    """`service`, `agent` or `is_server` is set. Requests with different tokens are different requests."""
 
     datacenter: str
     service: str = ""
@@ -25,9 +32,12 @@ class LeafRequest:
     dns_names: tuple[str, ...] = ()
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
     token: str = field(default="", repr=False)
+    is_server: bool = False
 
-    def identity(self, trust_domain: str) -> SpiffeServiceId | AgentId:
+    def identity(self, trust_domain: str) -> LeafId:
         """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""
+        if self.is_server:
+            return ServerId(trust_domain, self.datacenter)
         if self.service:
             return SpiffeServiceId(trust_domain, DEFAULT_NAMESPACE, self.datacenter, self.service)
         if self.agent:
@@ -60,6 +70,8 @@ def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     addresses = request.addresses
     if isinstance(identity, AgentId):
         names, addresses = (*LOCAL_NAMES, *names), (*LOCAL_ADDRESSES, *addresses)
+    elif request.is_server:
+        names = (server_name(request.datacenter, trust_domain),)
     key = generate()
     subject = Subject(identity.common_name, identity.uri, names, addresses)
     return key_pem_of(key), leaf_request(subject, key)

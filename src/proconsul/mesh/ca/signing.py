@@ -1,7 +1,7 @@
 """Signs leaf certificates (`Server.SignCertificate`).
 
 This module decides what a certificate may contain, whatever the request asks for: one identity of this trust
-domain and datacenter, and no name that belongs to a server.
+domain and datacenter, and a server's name only for a server.
 """
 
 from __future__ import annotations
@@ -12,9 +12,17 @@ from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.mesh.ca.spiffe import NAMES_MAX, AgentId, SpiffeServiceId, leaf_dns_name
+from proconsul.domain.mesh.ca.spiffe import (
+    NAMES_MAX,
+    AgentId,
+    LeafId,
+    ServerId,
+    SpiffeServiceId,
+    leaf_dns_name,
+)
 from proconsul.domain.mesh.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.peering.names import server_name
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
 from proconsul.pki import ca as x509
@@ -33,19 +41,19 @@ class LeafSigner:
         identity = authority.context.config.identity
         self._datacenter, self._domain = identity.datacenter, identity.domain.rstrip(".").lower()
 
-    async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
+    async def identify(self, request_pem: str) -> LeafId:
         """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's messages."""
         found, _ = await self._read(request_pem)
         return found
 
-    async def _read(self, request_pem: str) -> tuple[SpiffeServiceId | AgentId, RequestedNames]:
+    async def _read(self, request_pem: str) -> tuple[LeafId, RequestedNames]:
         """Returns the identity and the names that a request asks for. Raises `CaError`."""
         names = await compute(lambda: requested_names(load_request(request_pem)[0]))
         if len(names.uris) != 1:
             # Consul checked only the first one, and signed all of them (CVE-2022-40716)
             raise CaError(f"CSR SAN contains an invalid number of URIs: {len(names.uris)}")
         found = spiffe.parse(names.uris[0])
-        if not isinstance(found, SpiffeServiceId | AgentId) or not spiffe.reads_back(found):
+        if not isinstance(found, LeafId) or not spiffe.reads_back(found):
             raise CaError("SPIFFE ID in CSR must be a service or agent ID")
         if isinstance(found, SpiffeServiceId) and found.namespace != spiffe.DEFAULT_NAMESPACE:
             raise CaError(
@@ -56,6 +64,8 @@ class LeafSigner:
                 f"SPIFFE ID in CSR from a different datacenter: {found.datacenter}, "
                 f"we are {self._datacenter}"
             )
+        if isinstance(found, ServerId):  # `sign` adds its only name
+            return found, replace(names, dns=(), addresses=())
         if names.others:
             raise CaError("CSR asks for names that are no URIs, DNS names or IP addresses")
         if names.addresses and isinstance(found, SpiffeServiceId):
@@ -81,7 +91,7 @@ class LeafSigner:
         links = (link for link in services_behind(entry) if link.port in ports)
         return {_plain_host(host) for link in links for host in link.hosts or ()}
 
-    async def sign(self, request_pem: str, identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
+    async def sign(self, request_pem: str, identity: LeafId) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
         _, names = await self._read(request_pem)
         authority = self._authority
@@ -95,6 +105,8 @@ class LeafSigner:
                 f"we are {trust.host}"
             )
         identity = replace(identity, host=trust.host)
+        if isinstance(identity, ServerId):
+            names = replace(names, dns=(server_name(self._datacenter, trust.host),))
         async with authority.limits.admitted(provider.config):
             if (signer := authority.signer()) is None:
                 raise UninitializedCaError(NOT_INITIALIZED)
@@ -114,14 +126,13 @@ class LeafSigner:
             MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
             may_ignore=True,
         )  # fmt: skip
-        is_service = isinstance(identity, SpiffeServiceId)
         return ca.IssuedCert(
             serial_number=serial,
             cert_pem=chain,
             service=identity.service if isinstance(identity, SpiffeServiceId) else "",
-            service_uri=identity.uri if is_service else "",
+            service_uri=identity.uri if isinstance(identity, SpiffeServiceId) else "",
             agent=identity.agent if isinstance(identity, AgentId) else "",
-            agent_uri="" if is_service else identity.uri,
+            agent_uri=identity.uri if isinstance(identity, AgentId) else "",
             raw_valid_after=raw_time(begins * SECOND_NS),
             raw_valid_before=raw_time(ends * SECOND_NS),
             create_index=int(index),

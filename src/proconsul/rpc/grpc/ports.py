@@ -9,10 +9,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from proconsul.net.stream import PushStream
+from proconsul.domain.peering.names import mentions_server_name
+from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tcp import TcpStream
 from proconsul.net.tcp_server import TcpServer, set_permissions
-from proconsul.net.tls import server_handshake
+from proconsul.net.tls import RECORD_BYTES, server_handshake
 from proconsul.runtime.clients import counted
 from proconsul.runtime.open_files import AGENT_FILES
 from proconsul.settings.http import UnixSockets
@@ -25,6 +26,7 @@ CONNECTIONS_MAX = 2100
 """Idle connections must not use up the agent's file descriptors. Each proxy in the catalog adds two."""
 CONNECTIONS_OF_CLIENT = 200
 """The second half of the connections is reserved for addresses that have fewer than this."""
+_RECORD_HEADER_BYTES, _HANDSHAKE = 5, b"\x16"
 _OTHER_WILDCARD = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
 
@@ -43,6 +45,8 @@ class GrpcPorts:
             0,
             Counter[str](),
         )
+        self.serve_peer: Callable[[PushStream], Awaitable[None]] | None = None
+        """If set, it gets the TLS connections of cluster peers before their handshake, and limits them."""
         self._listeners: list[TcpServer] = []
         self._implied: dict[tuple[str, int] | str, TcpServer] = {}
         """The listeners of the other address family, which the configuration may name as well."""
@@ -101,9 +105,13 @@ class GrpcPorts:
         self._open_count += 1
         try:
             with counted(self._of_clients, host):
-                await self._greet(tls, tcp)
+                serve_peer = self.serve_peer if tls else None
+                if not (serve_peer and await _is_from_peer(tcp)):
+                    await self._greet(tls, tcp)
+                    return
         finally:
             self._open_count -= 1
+        await serve_peer(tcp)
 
     async def _greet(self, tls: Callable[[], ssl.SSLContext] | None, tcp: TcpStream) -> None:
         deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
@@ -115,6 +123,20 @@ class GrpcPorts:
             return
         if first_byte is not None:
             await self._serve(stream)
+
+
+async def _is_from_peer(tcp: TcpStream) -> bool:
+    """Looks at the first TLS record, because Python cannot choose by SNI whether to verify the client.
+
+    A ClientHello that hides the name from this test is refused by the context of `ports.grpc_tls`.
+    """
+    try:
+        async with asyncio.timeout(HANDSHAKE_S):
+            header = await tcp.peek_bytes(_RECORD_HEADER_BYTES)
+            size = min(int.from_bytes(header[3:]), RECORD_BYTES) if header[:1] == _HANDSHAKE else 0
+            return mentions_server_name(await tcp.peek_bytes(_RECORD_HEADER_BYTES + size))
+    except TimeoutError:
+        raise StreamError("no ClientHello") from None
 
 
 def format_address(address: tuple[str, int] | str) -> str:

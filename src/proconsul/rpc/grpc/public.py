@@ -10,7 +10,7 @@ from proconsul.rpc.grpc.service import GrpcMethod, GrpcRouter
 from proconsul.rpc.grpc.session import GrpcSession
 from proconsul.rpc.limits import SharedLimits
 from proconsul.settings.limits import Performance
-from proconsul.util.unsupported import PEERING, RESOURCE_API
+from proconsul.util.unsupported import RESOURCE_API
 
 DELTA_ADS = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 IDLE_S = 60.0
@@ -18,7 +18,7 @@ IDLE_S = 60.0
 XDS_UNSENT_BYTES = 4 << 30
 """One change may concern all proxies, and each has at most one response of 4 MiB in flight."""
 _MISSING = {
-    "/hashicorp.consul.internal.peer": PEERING,
+    "/hashicorp.consul.internal.peerstream.": "peers must use TLS, and their token's server name",
     "/hashicorp.consul.resource.": RESOURCE_API,
     "/hashicorp.consul.": "this agent does not serve {path}: use a server. If that requires "
     "certificates for HTTPS, it must also require them for gRPC, or its ACLs must deny by default",

@@ -112,7 +112,7 @@ def consul_service(member: Member, server: ServerMeta) -> NodeService:
             "serf_protocol_min": str(member.protocol_min),
             "serf_protocol_max": str(member.protocol_max),
             "version": server.build,
-            # Cluster peers find Consul's servers by these tags. Ours do not set them (ADR 25).
+            # Peering tokens and mesh gateways find the servers' ports here.
             **{
                 key: member.tags[key]
                 for key in ("grpc_port", "grpc_tls_port")

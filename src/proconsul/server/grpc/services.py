@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Any
@@ -22,7 +22,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
 from proconsul.rpc.grpc.peering import peering_service
-from proconsul.rpc.grpc.service import GrpcRouter, server_streaming, unary
+from proconsul.rpc.grpc.service import GrpcMethod, GrpcRouter, server_streaming, unary
 from proconsul.rpc.grpc.session import GrpcSession
 from proconsul.rpc.grpc.transfer import TRANSFER_LEADER
 from proconsul.rpc.limits import SharedLimits
@@ -49,10 +49,12 @@ class GrpcServices:
         routes: ServerRoutes,
         publisher: EventPublisher,
         dispatch: Dispatch,
+        feature_methods: Sequence[GrpcMethod] = (),
     ) -> None:
         self._context, self._routes = context, routes
         self._publisher, self._dispatch = publisher, dispatch
         served = [
+            *feature_methods,
             server_streaming(SUBSCRIBE, SubscribeRequest, self._subscribe),
             unary(TRANSFER_LEADER, raft_pb2.TransferLeaderRequest, self._transfer, wraps_rpc=True),
             *peering_service(self._rpc),

@@ -1,6 +1,7 @@
 """The names in the mesh's certificates: SPIFFE IDs, common names and DNS names (`agent/connect/uri*.go`).
 
-An ID is a URI in a certificate. It belongs to a service, to an agent (AutoEncrypt), or to the CA itself.
+An ID is a URI in a certificate. It belongs to a service, to an agent (AutoEncrypt), to the servers
+(cluster peering), or to the CA itself.
 
 Agents accept a certificate of the mesh's CA as a server's if it has the name `server.<dc>.<domain>`. DNS
 names are therefore checked by their form, and stored in a single spelling, so that later comparisons see
@@ -18,12 +19,14 @@ from urllib.parse import quote, unquote, urlsplit
 from msgspec import Struct
 
 from proconsul.domain.errors import DomainError
+from proconsul.domain.peering.names import is_server_name
 
 DEFAULT_NAMESPACE = "default"
 COMMON_NAME_MAX = 64
 _SERVICE_NAME_MAX = COMMON_NAME_MAX - 21
 _SERVICE = re.compile(r"/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _AGENT = re.compile(r"/agent/client/dc/([^/]+)/id/([^/]+)")
+_SERVERS = re.compile(r"/agent/server/dc/([^/]+)")
 _NOT_DNS = re.compile("[^a-z0-9]")
 _PATH_SAFE = "/$&+,:;=@"
 """Characters that Go's `URL.String` does not escape in a path, besides letters, digits and `-_.~`."""
@@ -72,6 +75,24 @@ class AgentId(Struct, frozen=True):
         return f"{_dns(self.agent)[:_SERVICE_NAME_MAX]}.agnt.{self.host[:8]}.consul"
 
 
+class ServerId(Struct, frozen=True):
+    """The servers of a datacenter, as cluster peers see them."""
+
+    host: str
+    datacenter: str
+
+    @property
+    def uri(self) -> str:
+        return f"spiffe://{self.host}/agent/server/dc/{quote(self.datacenter, safe=_PATH_SAFE)}"
+
+    @property
+    def common_name(self) -> str:
+        return f"server.{self.host[:8]}.consul"
+
+
+LeafId: TypeAlias = SpiffeServiceId | AgentId | ServerId
+
+
 class SigningId(Struct, frozen=True):
     """The CA of a trust domain."""
 
@@ -94,7 +115,7 @@ class SigningId(Struct, frozen=True):
         return isinstance(other, SpiffeServiceId) and other.host.lower() == self.host
 
 
-def reads_back(identity: SpiffeServiceId | AgentId) -> bool:
+def reads_back(identity: LeafId) -> bool:
     """Returns True if parsing the ID's URI returns the same ID. Names with a slash would change it."""
     try:
         return parse(identity.uri) == identity
@@ -102,7 +123,7 @@ def reads_back(identity: SpiffeServiceId | AgentId) -> bool:
         return False
 
 
-SpiffeId: TypeAlias = SpiffeServiceId | AgentId | SigningId
+SpiffeId: TypeAlias = LeafId | SigningId
 
 
 def parse(uri: str) -> SpiffeId:
@@ -123,10 +144,20 @@ def parse(uri: str) -> SpiffeId:
     if match := _AGENT.fullmatch(parts.path):
         datacenter, agent = map(unquote, match.groups())
         return AgentId(parts.netloc, datacenter, agent)
+    if match := _SERVERS.fullmatch(parts.path):
+        return ServerId(parts.netloc, unquote(match[1]))
     cluster_id, dot, domain = parts.netloc.partition(".")
     if not parts.path and cluster_id and dot:
         return SigningId(cluster_id, domain)
     raise SpiffeError(f"SPIFFE ID is not in the expected format: {uri}")
+
+
+def is_server_uri(uri: str) -> bool:
+    """Returns True if the URI is a `ServerId`."""
+    try:
+        return isinstance(parse(uri), ServerId)
+    except SpiffeError:
+        return False
 
 
 def authority_common_name(unique: str, cluster_id: str, *, primary: bool) -> str:
@@ -167,10 +198,11 @@ def leaf_dns_name(
     )
     if len(plain) > NAME_CHARS_MAX or not all(map(_LABEL.fullmatch, hosts)):
         raise LeafNameError(f"CSR asks for {name!r}, which is not a DNS name: correct dns_san")
-    if plain != domain and not plain.endswith(f".{domain}"):
+    is_for_peers = is_server_name(plain.replace("*", _SERVER))  # whatever the agents' domain is
+    if plain != domain and not plain.endswith(f".{domain}") and not is_for_peers:
         return plain
     own = plain.removesuffix(domain).rstrip(".").split(".")
-    if _SERVER in own or (own[0] == "*" and _INGRESS not in own[1:2]):
+    if is_for_peers or _SERVER in own or (own[0] == "*" and _INGRESS not in own[1:2]):
         raise LeafNameError(
             f'CSR asks for the DNS name "{name}": services and agents may not have names of servers,'
             " remove it from dns_san"

@@ -1,0 +1,88 @@
+"""The certificate that this server shows to peers, from the mesh CA (`agent/consul/servercert`).
+
+It is requested only once the datacenter has generated a peering token, and then kept until the agent stops.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+
+from proconsul.domain.system_metadata import SERVER_TOKEN
+from proconsul.mesh.ca.leaf import LeafManager
+from proconsul.mesh.ca.leaf_request import LeafRequest
+from proconsul.net import trust
+from proconsul.net.tls_config import VERSIONS
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.backoff import Backoff
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.peering")
+
+LOOK_S = 10.0
+"""How soon a new token of the servers is used. Each leader replaces it."""
+RETRY_S_MIN, RETRY_S_MAX = 0.05, 5.0
+QUIET_FAILURES = 6
+"""The first attempts may precede the leader's token, or an election."""
+
+
+async def until_peers_are_expected(context: ServerContext) -> None:
+    """Returns once this datacenter is the acceptor of a peering."""
+    while True:
+        _, peerings, watch = context.store.peerings.all()
+        if not all(peering.is_dialer for peering in peerings):
+            return
+        await next_change([watch])
+
+
+class ServerCertificate:
+    """`keep` must run for as long as `tls` is used."""
+
+    def __init__(self, context: ServerContext, leaves: LeafManager) -> None:
+        self._context, self._leaves = context, leaves
+        self._current: ssl.SSLContext
+        self._obtained = asyncio.Event()
+
+    async def tls(self) -> ssl.SSLContext:
+        """Returns the context for the next handshake. It waits for the first certificate."""
+        await self._obtained.wait()
+        return self._current
+
+    async def keep(self) -> None:
+        """Follows renewals and rotations of the CA, until cancelled."""
+        context, backoff = self._context, Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        held, index = "", 0
+        while True:
+            token = context.store.metadata.row(SERVER_TOKEN).value
+            request = LeafRequest(context.datacenter, is_server=True, token=token)
+            try:
+                leaf = (await self._leaves.get(request, index, LOOK_S)).cert
+                if leaf.cert_pem != held:
+                    chain = self._chain(leaf.cert_pem)
+                    self._current = await asyncio.to_thread(self._load, chain, leaf.private_key_pem)
+                    self._obtained.set()
+                held, index = leaf.cert_pem, leaf.modify_index
+                backoff.reset()
+            except (ProconsulError, TimeoutError) as error:
+                if backoff.failures == QUIET_FAILURES:
+                    log.warning("cannot get the certificate for peers, will retry: %s", error)
+                await backoff.wait()
+
+    def _chain(self, leaf_pem: str) -> str:
+        """Adds the cross-signed certificates of earlier roots, for peers that have missed rotations."""
+        from proconsul.pki.ca import chain
+
+        roots = self._context.store.connect.roots().value
+        pems = (pem for root in roots for pem in root.intermediate_certs or ())
+        return chain(leaf_pem, "", [pem for pem in pems if pem.strip() not in leaf_pem])
+
+    def _load(self, chain: str, key_pem: str) -> ssl.SSLContext:
+        """Peers have no certificates, so `verify_incoming` does not apply."""
+        context = trust.server_context((), verify=False)
+        context.minimum_version = VERSIONS[self._context.config.tls_grpc.min_version]
+        context.set_alpn_protocols(["h2"])
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        trust.load_pair(context, chain, key_pem)
+        return context

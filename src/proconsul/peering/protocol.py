@@ -1,0 +1,73 @@
+"""The names and limits of `PeerStreamService`, and the causes that its errors stand for.
+
+It follows `agent/grpc-external/services/peerstream`. Importing this loads protobuf.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from proconsul.net.stream import StreamError
+from proconsul.peering.tracker import Cause, PeerError
+from proconsul.rpc.grpc.call import GrpcError, Status
+
+M = TypeVar("M", bound=Message)
+
+SERVICE = "/hashicorp.consul.internal.peerstream.PeerStreamService/"
+EXCHANGE_SECRET, STREAM_RESOURCES = SERVICE + "ExchangeSecret", SERVICE + "StreamResources"
+MESSAGE_BYTES_MAX = 8 << 20
+"""The limit of Consul's dialer, in both directions."""
+KEEPALIVE_S = (8.0, 10.0)
+"""The interval and the timeout of pings. Consul tolerates three pings between two of its heartbeats."""
+
+# gRPC has no better status for these two, so dialers recognise Consul's texts.
+UNKNOWN_PEERING = "initial subscription for unknown PeerID"
+NO_SECRETS = "unable to authorize connection"
+
+_CAUSES = {
+    Status.PERMISSION_DENIED: Cause.SECRET_REFUSED,
+    Status.FAILED_PRECONDITION: Cause.NO_LEADER,
+    Status.ABORTED: Cause.UNKNOWN_PEERING,
+    Status.INVALID_ARGUMENT: Cause.PROTOCOL,
+    Status.RESOURCE_EXHAUSTED: Cause.PROTOCOL,
+    Status.UNIMPLEMENTED: Cause.PROTOCOL,
+}
+
+
+class Link(Protocol):
+    """Either end of a call of `StreamResources`."""
+
+    async def send(self, message: bytes, /) -> None: ...
+
+    async def receive(self, bytes_max: int, /) -> bytes | None: ...
+
+
+def decode(type_: type[M], data: bytes | None) -> M:
+    """Decodes a peer's message. None is the end of the stream. Raises `GrpcError` and `StreamError`."""
+    if data is None:
+        raise StreamError("the peer has closed the stream")
+    try:
+        return type_.FromString(
+            data
+        )  # `proto.parse` would take seconds for megabytes of unknown fields
+    except DecodeError:
+        raise GrpcError(Status.INVALID_ARGUMENT, f"malformed {type_.__name__}") from None
+
+
+def diagnose(error: Exception) -> PeerError:
+    """Returns the cause for an error that has ended a call, on either side."""
+    match error:
+        case PeerError():
+            return error
+        case GrpcError() if str(error).startswith(UNKNOWN_PEERING):
+            return PeerError(Cause.UNKNOWN_PEERING, "the peer does not know this peering")
+        case GrpcError() if str(error).startswith(NO_SECRETS):
+            return PeerError(Cause.SECRET_REFUSED, "the peer has no secret for this peering")
+        case GrpcError():
+            return PeerError(_CAUSES.get(error.status, Cause.CLOSED), str(error))
+        case TimeoutError():
+            return PeerError(Cause.SILENT, "the peer has stopped responding")
+        case _:
+            return PeerError(Cause.CLOSED, str(error))

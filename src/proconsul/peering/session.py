@@ -1,0 +1,222 @@
+"""One open stream to a peer. Dialer and acceptor behave alike here (`HandleStream` in Consul).
+
+Each side subscribes to the other's resources, and acknowledges or refuses each one that it receives.
+Receiving never waits for sending, so two peers that both send much cannot block each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from functools import partial
+
+from proconsul.domain.errors import DomainError
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering import resources as r
+from proconsul.domain.peering.service_names import SIDECAR_SUFFIX
+from proconsul.domain.peering.types import DELETING, Peering, TerminateRequest
+from proconsul.net.stream import StreamError
+from proconsul.peering.exporter import Exporter
+from proconsul.peering.importer import Importer
+from proconsul.peering.protocol import MESSAGE_BYTES_MAX, Link, decode, diagnose
+from proconsul.peering.tracker import Cause, PeerError, StreamRecord, note_outcome, printable
+from proconsul.proto import peerstream_pb2 as pb
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.grpc.call import GrpcError, Status
+from proconsul.runtime.backoff import RateLimiter
+from proconsul.runtime.channel import Channel
+from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.context import ServerContext
+
+HEARTBEAT_S, SILENCE_S = 15.0, 60.0
+FAREWELL_S = 2.0
+"""How long a deletion waits for the peer to take notice and close the stream."""
+MESSAGES_PER_S = 2000
+UNACKNOWLEDGED_MAX = 4096
+"""Beyond this many, the oldest acknowledgements are dropped. Only the status depends on them."""
+NONCE_CHARS_MAX = 64
+
+_NAMES = {
+    r.SERVICE_URL: "",
+    r.SERVICE_LIST_URL: "(list of services)",
+    r.TRUST_BUNDLE_URL: "(trust bundle)",
+    r.SERVER_ADDRESSES_URL: "(addresses)",
+}
+"""How the status names each type of resource. A service has its own name."""
+
+
+class Session:
+    """Serves an authenticated stream, as long as the peering is active and keeps its secret."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        peering: Peering,
+        secret: str,
+        link: Link,
+        record: StreamRecord,
+        half_close: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`half_close` ends the dialer's requests, for which Consul's acceptor waits after a deletion."""
+        self._context, self._peering, self._secret = context, peering, secret
+        self._peerings = context.store.peerings
+        self._link, self._record, self._half_close = link, record, half_close
+        self._exporter, self._importer = Exporter(context, peering), Importer(context, peering)
+        self._sending = asyncio.Lock()
+        self._replies = Channel[pb.Request](UNACKNOWLEDGED_MAX)
+        self._nonces = itertools.count(1)
+        self._unacknowledged: dict[str, str] = {}
+        """The names of the resources that we have sent, by nonce."""
+        self._outcome: asyncio.Future[Exception | None] = asyncio.Future()
+        self._is_deleted = False
+        self.failure = PeerError(Cause.CLOSED, "the connection was closed")
+        """Why the stream has ended, once it has."""
+
+    def stop(self, error: Exception | None) -> None:
+        """Makes `run` raise the error, or return. Only the first call counts."""
+        if not self._outcome.done():
+            self._outcome.set_result(None if self._is_deleted else error)
+            self.failure = diagnose(error or StreamError("the peering has changed"))
+
+    async def run(self, first: bytes | None = None) -> None:
+        """Returns if the peering has ended or changed, and otherwise raises why the stream has failed.
+
+        `first` is a message that the caller has received already.
+        """
+        receive = partial(self._receive, first)
+        async with TaskScope("peer-stream") as scope:
+            for work in (self._follow_row, self._reply, self._beat, self._export, receive):
+                _ = scope.spawn("session", self._until_stopped(work))
+            if error := await self._outcome:
+                raise error
+
+    async def _until_stopped(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except Exception as error:  # noqa: BLE001 - `run` raises it
+            self.stop(error)
+        self.stop(None)
+
+    def _is_valid(self) -> bool:
+        return self._peerings.stream_secret(self._peering.id) == self._secret
+
+    async def _follow_row(self) -> None:
+        while self._is_valid():
+            await next_change([self._peerings.all().watch])
+        # A row that has vanished was lost in a restore, which must not end the peering for the peer.
+        if (row := self._peerings.with_id(self._peering.id).value) and row.state == DELETING:
+            self._is_deleted = True
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FAREWELL_S):
+                    await self._send(pb.ReplicationMessage(terminated=pb.Empty()))
+                    self._half_close()
+                    await asyncio.Event().wait()
+
+    # -- sending ---------------------------------------------------------------------------
+
+    async def _send(self, message: pb.ReplicationMessage) -> None:
+        async with self._sending:
+            if message.HasField("terminated") or not self._is_deleted:
+                await self._link.send(message.SerializeToString())
+
+    async def _beat(self) -> None:
+        while True:
+            await self._send(pb.ReplicationMessage(heartbeat=pb.Empty()))
+            await asyncio.sleep(HEARTBEAT_S)
+
+    async def _reply(self) -> None:
+        for url in _NAMES:
+            if self._peering.is_dialer or url != r.SERVER_ADDRESSES_URL:
+                request = pb.Request(peering_id=self._peering.peer_id, resource_url=url)
+                await self._send(pb.ReplicationMessage(request=request))
+        while True:
+            await self._send(pb.ReplicationMessage(request=await self._replies.get()))
+
+    async def _export(self) -> None:
+        await self._exporter.run(self._send_resource)
+
+    async def _send_resource(self, url: str, resource_id: str, payload: bytes) -> None:
+        record, name, nonce = self._record, _NAMES[url] or resource_id, f"{next(self._nonces):08x}"
+        response = pb.Response(
+            nonce=nonce,
+            resource_url=url,
+            resource_id=resource_id,
+            resource=pb.Response.Resource(type_url=url, value=payload),
+            operation=pb.Response.UPSERT,
+        )
+        self._unacknowledged[nonce] = name
+        if len(self._unacknowledged) > UNACKNOWLEDGED_MAX:
+            del self._unacknowledged[next(iter(self._unacknowledged))]
+        await self._send(pb.ReplicationMessage(response=response))
+        record.last_send_ns = time.time_ns()
+        if url == r.SERVICE_LIST_URL:
+            record.exported = self._exporter.exported
+            _forget_others(record.refused_exports, record.exported)
+
+    # -- receiving -------------------------------------------------------------------------
+
+    async def _receive(self, data: bytes | None) -> None:
+        limiter = RateLimiter(MESSAGES_PER_S, MESSAGES_PER_S)
+        while True:
+            if data is None:
+                async with asyncio.timeout(SILENCE_S):
+                    data = await self._link.receive(MESSAGE_BYTES_MAX)
+            message, data = decode(pb.ReplicationMessage, data), None
+            if self._is_valid():
+                await self._handle(message)
+            del message  # it may have megabytes, and the next one may take long
+            await limiter.wait()
+            await checkpoint()
+
+    async def _handle(self, message: pb.ReplicationMessage) -> None:
+        match message.WhichOneof("payload"):
+            case "request":
+                self._take_request(message.request)
+            case "response":
+                await self._take_resource(message.response)
+            case "heartbeat":
+                self._record.last_heartbeat_ns = time.time_ns()
+            case "terminated":
+                request = TerminateRequest(self._peering.id)
+                await self._context.apply(MessageType.PEERING_TERMINATE, request)
+                self.stop(None)
+            case _:  # a later version may send more kinds
+                pass
+
+    def _take_request(self, request: pb.Request) -> None:
+        if request.resource_url not in _NAMES:
+            raise GrpcError(Status.INVALID_ARGUMENT, "subscription to an unknown resource URL")
+        if not request.nonce:
+            self._exporter.subscribe(request.resource_url)
+        elif (name := self._unacknowledged.pop(request.nonce, None)) is not None:
+            reason = request.error.message if request.HasField("error") else None
+            note_outcome(self._record.refused_exports, name, reason)
+
+    async def _take_resource(self, response: pb.Response) -> None:
+        url, record = response.resource_url, self._record
+        if url not in _NAMES or len(response.nonce) > NONCE_CHARS_MAX:
+            raise GrpcError(Status.INVALID_ARGUMENT, "resource with an unknown URL or a long nonce")
+        reply, reason = pb.Request(nonce=response.nonce, resource_url=url), None
+        try:
+            if response.operation != pb.Response.UPSERT or not response.HasField("resource"):
+                raise DomainError("a resource must have the operation UPSERT, and a value")
+            await self._importer.apply(url, response.resource_id, response.resource.value)
+        except DomainError as error:
+            reason = printable(str(error))
+            reply.error.code, reply.error.message = Status.INVALID_ARGUMENT, reason
+        record.last_receive_ns, record.imported = time.time_ns(), self._importer.imported
+        note_outcome(record.refused_imports, _NAMES[url] or response.resource_id, reason)
+        if url == r.SERVICE_LIST_URL:
+            _forget_others(record.refused_imports, record.imported)
+        self._replies.put_nowait(reply)
+
+
+def _forget_others(refusals: dict[str, str], services: Collection[str]) -> None:
+    """Drops the refusals of services that are not shared any more."""
+    kept = {*services, *_NAMES.values()}
+    for name in [name for name in refusals if name.removesuffix(SIDECAR_SUFFIX) not in kept]:
+        del refusals[name]

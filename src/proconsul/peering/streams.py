@@ -1,0 +1,176 @@
+"""The leader's routine for all peerings: it dials, admits streams, and removes the data of ended peerings.
+
+It follows `agent/consul/leader_peering.go`. A peering has at most one session, and its data are removed only
+after that has ended. Nothing here loads protobuf until there is a peering.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering.types import DELETING, NameRequest, Peering
+from proconsul.domain.system_metadata import SERVER_TOKEN
+from proconsul.peering.tracker import Cause, PeerError, StreamTracker
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import load
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.peering.session import Session
+
+log = logging.getLogger("proconsul.peering")
+
+MEASURE_S = 5.0
+
+
+class NotLeadingError(ProconsulError):
+    """This server does not maintain the streams, or has just stopped."""
+
+
+class Streams:
+    """One for each server. `run` is the leader routine."""
+
+    def __init__(self, context: ServerContext, tracker: StreamTracker) -> None:
+        self.context, self.tracker, self._peerings = context, tracker, context.store.peerings
+        self.is_leading = False
+        self._sessions: dict[str, tuple[Session, asyncio.Event]] = {}
+        """By the ID of the peering. The event is set when the session has ended."""
+
+    async def run(self) -> None:
+        tasks: dict[str, asyncio.Task[None]] = {}
+        with self._leading():
+            async with TaskScope("peering") as scope:
+                while True:
+                    _, rows, watch = self._peerings.all()
+                    tasks = {
+                        row.id: tasks.get(row.id)
+                        or scope.supervise(row.name, partial(self._maintain, row.id))
+                        for row in rows
+                    }
+                    self.tracker.keep_only(tasks)
+                    self._measure(rows)
+                    await next_change([watch], MEASURE_S if rows else None)
+
+    async def serve(self, peering: Peering, session: Session, first: bytes | None = None) -> None:
+        """Runs a session in place of the present one, whose connection may be dead without our knowing.
+
+        Raises `NotLeadingError`, and the errors of the session and of Raft.
+        """
+        while present := self._sessions.get(peering.id):
+            present[0].stop(PeerError(Cause.CLOSED, "a newer stream has replaced this one"))
+            await present[1].wait()
+        if not self.is_leading:
+            raise NotLeadingError("this server does not lead")
+        ended = asyncio.Event()
+        self._sessions[peering.id] = session, ended
+        try:
+            await self.context.barrier()  # the importer compares with the writes of its predecessor
+            self.tracker.record(peering.id).connect()
+            log.info("stream to a peer is open: peer=%s", peering.name)
+            await session.run(first)
+        finally:
+            del self._sessions[peering.id]
+            ended.set()
+            self.report(peering, session.failure)
+
+    def report(self, peering: Peering, error: PeerError) -> None:
+        """Records why a peering has no stream. Only a new cause is logged."""
+        row = self._peerings.with_id(peering.id).value
+        if row is None or not self.is_leading:
+            return
+        record = self.tracker.record(row.id)
+        record.fail(error)
+        if row.has_ended:
+            record.failure = None
+        elif record.failure and record.failure.count == 1:
+            log.warning("no stream to a peer: peer=%s cause=%s: %s", row.name, error.cause, error)
+
+    @contextmanager
+    def _leading(self) -> Iterator[None]:
+        self.is_leading = True
+        try:
+            yield
+        finally:
+            self.is_leading = False
+            for session, _ in self._sessions.values():
+                session.stop(NotLeadingError("this server does not lead any more"))
+            self.tracker.keep_only(())
+            self._measure([])
+
+    async def _maintain(self, peering_id: str) -> None:
+        """Follows one peering until its row is gone."""
+        await load("proconsul.peering.dialer")
+        is_clean = False
+        while True:
+            _, row, watch = self._peerings.with_id(peering_id)
+            if row is None:
+                return
+            secret = self._peerings.stream_secret(peering_id)
+            if row.has_ended:
+                if row.state == DELETING or not is_clean:
+                    await self._remove(row)
+            elif not row.is_dialer:
+                await self._expect_dialer(row, is_established=bool(secret))
+            elif secret:
+                await self._dial(peering_id, secret)
+            is_clean = row.has_ended
+            await next_change([watch])
+
+    async def _dial(self, peering_id: str, secret: str) -> None:
+        """Keeps a stream open, until the peering has ended or has another secret."""
+        from proconsul.peering.dialer import keep_stream
+
+        async with TaskScope("peering") as scope:
+            _ = scope.supervise("dialer", partial(keep_stream, self, peering_id, secret))
+            while self._peerings.stream_secret(peering_id) == secret:
+                await next_change([self._peerings.all().watch])
+            await self._session_ended(peering_id)  # it may have to tell the peer
+
+    async def _session_ended(self, peering_id: str) -> None:
+        while present := self._sessions.get(peering_id):
+            await present[1].wait()
+
+    async def _expect_dialer(self, peering: Peering, *, is_established: bool) -> None:
+        context, record = self.context, self.tracker.record(peering.id)
+        if is_established and not (record.since_ns or peering.id in self._sessions):
+            record.fail(
+                PeerError(Cause.NOT_DIALED, "the peer has not connected to this leader yet")
+            )
+        # With this token, servers request their certificate. Consul's leaders always write it.
+        lacks_token = (
+            context.config.acl.enabled and not context.store.metadata.row(SERVER_TOKEN).value
+        )
+        if lacks_token and context.raft_servers().has(Capability.SYSTEM_METADATA):
+            await context.set_metadata(SERVER_TOKEN, str(uuid.uuid4()))
+
+    async def _remove(self, peering: Peering) -> None:
+        """A terminated row stays, so that the operator learns what has happened."""
+        from proconsul.peering.importer import remove_imported
+
+        await self._session_ended(peering.id)
+        await self.context.barrier()  # the session may have left a write in flight
+        await remove_imported(self.context, peering)
+        record = self.tracker.record(peering.id)
+        record.imported = record.exported = ()
+        if peering.state == DELETING:
+            await self.context.apply(MessageType.PEERING_DELETE, NameRequest(peering.name))
+        log.info("removed the data of an ended peering: peer=%s", peering.name)
+
+    def _measure(self, rows: list[Peering]) -> None:
+        metrics = self.context.metrics
+        metrics.forget_gauges(("consul.peering.",), with_labels=True)
+        for row in rows:
+            status = self.tracker.status(row.id)
+            labels = (("peer_name", row.name), ("peer_id", row.id))
+            metrics.gauge("consul.peering.healthy", int(status.is_connected), labels)
+            metrics.gauge("consul.peering.exported_services", len(status.exported), labels)
