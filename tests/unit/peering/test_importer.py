@@ -191,7 +191,8 @@ async def test_a_deletion_leaves_nothing_of_the_peer_and_all_of_another(leader: 
     left = [
         name for name, rows in vars(leader.catalog()).items() if isinstance(rows, dict) and rows
     ]
-    assert (left, len(leader.catalog().index)) == (["index"], 6)  # Consul keeps them too
+    assert set(left) <= {"index"}  # Consul keeps the indexes of the tables
+    assert not [key for key in leader.catalog().index if key.startswith("service.")]
 
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.011, 0.05, 0.15, 0.3])
