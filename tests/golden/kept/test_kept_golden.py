@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, Release
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, UNANNOUNCED, Release
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
@@ -23,7 +23,6 @@ from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.requests import ServiceConfigRequest
-from proconsul.state import kept, peerings
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.portability import unshareable, without_effect
@@ -35,7 +34,7 @@ from proconsul.wire.msgpack import pack, unpack_large
 from proconsul.wire.raft import decode_entry
 from tests.interop.replica_support import differences
 from tests.support.kept_records import assert_same_records, replayed
-from tests.support.protobuf_wire import field, read_fields
+from tests.support.protobuf_wire import field
 
 LOG, STATES = unpack_large(
     lzma.decompress(Path(__file__).with_name("history.msgpack.xz").read_bytes())
@@ -90,17 +89,6 @@ def test_everything_without_effect_is_listed() -> None:
     assert dict(run_to_completion(without_effect(restored(PEERED).store.tables))) == {
         unsupported.API_GATEWAY: ["api-gateway/edge", "bound-api-gateway/edge", "tcp-route/r"],
         unsupported.ENVOY_EXTENSIONS: ["service-defaults/api: EnvoyExtensions"],
-        unsupported.PEERING: [
-            "exported-services/default",
-            "peering/east",
-            "prepared query/far: Service.Peer",
-            "service-intentions/web: Sources.Peer",
-            "service-resolver/api: Redirect.Peer",
-            "service-resolver/web: Failover.Targets.Peer",
-            "service/db, imported from east",
-            "service/db-sidecar-proxy, imported from east",
-            "service/web-sidecar-proxy on n1: Proxy.Upstreams.DestinationPeer",
-        ],
     }
 
 
@@ -108,25 +96,24 @@ def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
     def obstacle(fsm: Fsm, release: Release = CONSUL_1_16) -> str:
         return run_to_completion(unshareable(fsm.store.tables, release))
 
-    assert obstacle(restored(PEERED)) == "the peering east"
+    assert obstacle(restored(PEERED)) == ""
+    for release in (CONSUL_1_8, CONSUL_1_9, UNANNOUNCED):
+        assert obstacle(restored(PEERED), release) == "the peering east"
     fsm = restored(ENDED)
-    assert obstacle(fsm) == "the config entry exported-services/default"
+    assert obstacle(fsm, UNANNOUNCED) == "the config entry exported-services/default"
     deletion = pack("exported-services") + pack({"Op": "delete", "Entry": {"Name": "default"}})
     fsm.apply(1000, bytes([MessageType.CONFIG_ENTRY]) + pack(deletion))
-    assert obstacle(fsm) == ""
+    assert obstacle(fsm, UNANNOUNCED) == ""
     assert obstacle(fsm, CONSUL_1_9) == "the config entry api-gateway/edge"
     assert obstacle(fsm, CONSUL_1_8) == "the config entry service-intentions/web"
 
 
-def test_a_peering_that_the_peer_terminated_is_kept_but_not_active() -> None:
-    fsm = restored(PEERED)
-    before = dict(read_fields(kept.get(fsm.store.tables, MessageType.PEERING_WRITE, "east")))
-    for peering_id, active in (("other", ["east"]), (before[1], [])):
-        fsm.apply(1000, bytes([MessageType.PEERING_TERMINATE]) + field(1, peering_id))
-        fsm.restore(list(fsm.snapshot()))
-        assert peerings.active(fsm.store.tables) == active
-    after = dict(read_fields(kept.get(fsm.store.tables, MessageType.PEERING_WRITE, "east")))
-    assert after == before | {6: 6, 12: 1000}
+def test_the_peering_of_consul_can_be_used() -> None:
+    for store in (restored(PEERED).store, replayed(LOG, STATES[PEERED][0]).store):
+        (peering,) = store.peerings.all().value
+        assert store.peerings.secrets(peering.id).stream
+        assert run_to_completion(store.exports.to_peer("east", "dc1")).value.names == ["web"]
+        assert [row.peer_name for row in store.exports.bundles_for("web", "dc1").value] == ["east"]
 
 
 def test_agents_still_get_their_envoy_extensions() -> None:

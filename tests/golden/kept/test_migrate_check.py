@@ -37,17 +37,17 @@ def snapshot(tmp_path: Path) -> Path:
 def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixture[str]) -> None:
     snapshot.with_name("a.hcl").write_text('server = true\nsegment = "s"\nread_replica = true')
     snapshot.with_name("b.hcl").write_text(
-        'service { proxy { upstreams { destination_peer = "p" } } }'
+        'service { proxy { envoy_extensions { name = "builtin/lua" } } }'
     )
     flags = [f"-snapshot={snapshot}", f"-config-dir={snapshot.parent}", "-format=json"]
     assert main(["migrate", "check", *flags]) == 2
     report = json.loads(capsys.readouterr().out)
     missing = {row["Feature"]: row["Entries"] for row in report["MissingFeatures"]}
-    assert "peering/east" in missing[unsupported.PEERING]
+    assert "api-gateway/edge" in missing[unsupported.API_GATEWAY]
     assert [f"segment in {snapshot.with_name('a.hcl')}"] in missing.values()
     assert ("1.16.4", "tested") in {(row["Version"], row["Support"]) for row in report["Versions"]}
-    for obstacle in ("the peering east", "destination_peer"):
-        assert obstacle in str(report["Obstacles"])
+    assert "envoy_extensions" in str(report["Obstacles"])
+    assert "east" not in str([missing, report["Obstacles"]])
     assert "virtual IPs" not in str(report["Warnings"])
     assert "read_replica has no effect" in str(report["Warnings"])
 
@@ -78,9 +78,7 @@ async def test_a_restore_needs_force(snapshot: Path) -> None:
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)
         tables, restore = server.store.tables, server.snapshots.snapshot
-        with pytest.raises(
-            DomainError, match=r"nothing was restored.*Cluster peering.*way back.*-force"
-        ):
+        with pytest.raises(DomainError, match=r"nothing was restored.*API gateway.*-force"):
             await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
         assert server.store.tables is tables
         await restore(SnapshotRequest(op=SnapshotOp.RESTORE, force=True), body())

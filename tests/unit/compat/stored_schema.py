@@ -17,7 +17,7 @@ from msgspec import Struct, UnsetType
 
 import proconsul
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import GUARDED
+from proconsul.compat.releases import UNANNOUNCED
 from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.fields import Field, declared_fields
 from proconsul.domain.log.commands import COMMAND_NEEDS, COMMAND_TYPES
@@ -27,6 +27,7 @@ from proconsul.domain.system_metadata import Record
 from proconsul.state import restore
 
 DIRECTORY = Path(__file__).with_name("schema")
+_ANNOUNCED = ~UNANNOUNCED.capabilities
 
 
 def _records() -> Iterator[Record[Any]]:
@@ -51,12 +52,12 @@ def _roots() -> Iterator[tuple[str, Any, Capability]]:
 
 
 def _fields(type_: Any, inherited: Capability) -> Iterator[tuple[type, Field, Capability]]:
-    """Yields each field below a type with its needs. All inside a guarded field is guarded too."""
+    """Yields each field below a type with its needs. All inside a newer field needs its capability too."""
     for argument in get_args(type_):
         yield from _fields(argument, inherited)
     if isinstance(type_, type) and issubclass(type_, Struct):
         for field in declared_fields(type_):
-            needs = field.needs & GUARDED or inherited & GUARDED or field.needs
+            needs = field.needs & _ANNOUNCED or inherited & _ANNOUNCED or field.needs
             yield type_, field, needs
             yield from _fields(field.type, needs)
 
@@ -87,7 +88,7 @@ def current() -> dict[str, set[str]]:
     ]
     files: dict[str, set[str]] = {}
     for line, needs in lines:
-        name = ["UNANNOUNCED", *(needs & GUARDED).names][-1]
+        name = ["UNANNOUNCED", *(needs & _ANNOUNCED).names][-1]
         files.setdefault(name, set()).add(" ".join([line, *needs.names]))
     return files
 

@@ -1,4 +1,4 @@
-"""The generated classes and stubs are current, and stored messages keep their bytes."""
+"""The generated classes and stubs are current, and malformed messages are refused."""
 
 from __future__ import annotations
 
@@ -8,9 +8,6 @@ from pathlib import Path
 import pytest
 
 from proconsul import proto
-from proconsul.domain.log.messages import MessageType
-from proconsul.state import kept
-from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
 from scripts.proto import GENERATED, ROOT, generate
 from tests.support.protobuf_wire import field
@@ -30,15 +27,6 @@ def test_generated_files_are_current(tmp_path: Path) -> None:
 def test_the_oldest_allowed_protobuf_can_load_the_generated_classes() -> None:
     (needed,) = re.findall(r"Python Version: (\S+)", Path(proto.raft_pb2.__file__).read_text())
     assert f'"protobuf>={needed}"' in (ROOT / "pyproject.toml").read_text()
-
-
-def test_a_stored_row_keeps_unknown_fields_empty_messages_and_the_order_of_its_map() -> None:
-    meta = b"".join(field(5, field(1, key) + field(2, "v")) for key in "zamq")
-    known, unknown = field(1, "id") + field(2, "east") + field(4, b"") + meta, field(99, "later")
-    fsm = Fsm()
-    fsm.apply(7, bytes([MessageType.PEERING_WRITE]) + field(1, known + unknown))
-    stored = kept.get(fsm.store.tables, MessageType.PEERING_WRITE, "east")
-    assert stored == known + field(6, 1) + field(11, 7) + field(12, 7) + unknown
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,6 @@ def test_a_limit_of_zero_is_a_setting() -> None:
         ("service-defaults", defaults(PassiveHealthCheck={"MaxEjectionPercent": 101}), "percent"),
         ("proxy-defaults", {"AccessLogs": {"Type": "file"}}, "path must be"),
         ("proxy-defaults", {"AccessLogs": {"JSONFormat": "[]"}}, "invalid access log json"),
-        ("mesh", {"Peering": {"PeerThroughMeshGateways": True}}, "peering"),
         ("mesh", {"TLS": {"Incoming": {"TLSMinVersion": "1.3"}}}, "TLSv1_3"),
         ("mesh", {"TLS": {"Outgoing": {"CipherSuites": ["RC4"]}}}, "cipher suite"),
         (
