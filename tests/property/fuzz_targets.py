@@ -45,7 +45,8 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.regexp import RegexpError, compile_regexp
 from proconsul.domain.golang.weak_decode import WeakDecodeError
-from proconsul.domain.log.messages import MessageType
+from proconsul.domain.log.commands import COMMAND_TYPES
+from proconsul.domain.log.messages import PEERING_COMMANDS, MessageType, encode_command
 from proconsul.domain.mesh.config_entries.entry import (
     ConfigEntry,
     ConfigEntryError,
@@ -84,6 +85,7 @@ from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import encode_compress, unwrap_packet
 from proconsul.wire.memberlist_stream import StreamReader, wrap_stream
 from proconsul.wire.msgpack_depth import count_values
+from tests.interop.command_samples import PEERING_SAMPLES
 from tests.property.fuzz_certificates import certificates
 from tests.property.fuzz_connections import connections
 from tests.property.fuzz_dns import dns_targets
@@ -358,9 +360,22 @@ def _state() -> list[Target]:
     state = (GOLDEN / "consul" / "state.bin").read_bytes()
     log = (GOLDEN / "consul" / "raft_log.bin").read_bytes()
     commands = [bytes((kind,)) + encode(_filled(type_)) for kind, type_ in _commands().items()]
+    peering_commands = [
+        encode_command(type_, decode(msgpack.pack(body), COMMAND_TYPES[type_]))
+        for type_, body, *_ in PEERING_SAMPLES
+        if type_ is not None and type_ in PEERING_COMMANDS
+    ]
+
+    def apply_to_peering(data: bytes) -> None:
+        fsm = Fsm()
+        for index, command in enumerate((*peering_commands[:3], data), 1):
+            fsm.apply(index, command)
+        fsm.restore(list(fsm.snapshot()))
+
     return [
         Target("snapshot", lambda d: Fsm().restore([d[:1000], d[1000:]]), [state], (FsmError,), 0.2),
         Target("Raft log commands", _apply, [*commands, log[:4000]], (FsmError,)),
+        Target("commands of peering", apply_to_peering, peering_commands, (FsmError,)),
         Target("Raft log extensions", lambda d: Fsm().apply(1, b"\x80\x80", d, 1),
                [b"\x08\x01\x10\x00\x18\x02", b"\x08\x01\x10\x01\x18\x02\x22\x01a"], (FsmError,)),
     ]  # fmt: skip

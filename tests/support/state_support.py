@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from proconsul.domain.log.messages import MessageType
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import Table
@@ -20,6 +20,11 @@ class World:
     def apply(self, type_: MessageType, **request: Any) -> Any:
         self.index += 1
         return self.fsm.apply(self.index, bytes((type_,)) + gopack.pack(request))
+
+    def command(self, type_: MessageType, request: Any) -> Any:
+        """Applies a struct, encoded as by our leader."""
+        self.index += 1
+        return self.fsm.apply(self.index, encode_command(type_, request))
 
     def rows(self, table: Table[Any]) -> dict[str, Any]:
         return table.rows(self.fsm.store.tables)

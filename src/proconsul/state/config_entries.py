@@ -19,7 +19,6 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedGenericConfigEntries,
     as_consul_checks,
     open_request,
-    protects_exports,
     snapshot_record,
 )
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
@@ -57,7 +56,7 @@ E = TypeVar("E", bound=c.ConfigEntry)
 
 _RECORD = MessageType.CONFIG_ENTRY
 _Check: TypeAlias = Callable[[Tables, str, str, c.ConfigEntry | None], None]
-_CHECKS: Sequence[_Check] = (config_graph.check, intention_graph.check, export_graph.check)
+_CHECKS: Sequence[_Check] = (config_graph.check, intention_graph.check)
 
 
 def apply(tx: Transaction, body: bytes) -> bool | None:
@@ -67,7 +66,9 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
         return kept.apply_entry(tx, op, kind, struct)
     entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
     existing = tx.t.config_entries.get(entry_key(kind, entry.name))
-    checks = _CHECKS if protects_exports(body) else _CHECKS[:-1]
+    checks = (
+        (*_CHECKS, export_graph.check) if export_graph.applies(tx.t, body, unknown) else _CHECKS
+    )
     match c.UPSERT_CAS if op == "upsert-with-status-cas" else op:  # our kinds have no status
         case c.DELETE:
             if existing is not None:

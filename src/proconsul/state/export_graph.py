@@ -11,8 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from msgspec import UNSET
+
+from proconsul.domain.codec.unknown_fields import Unknown
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTS_NAME
+from proconsul.domain.mesh.config_entries.messages import protects_exports
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError, Graph
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state.config_graph import DATACENTER, affected_chains, as_consul_loads
@@ -22,6 +27,18 @@ from proconsul.util.goquote import go_quote as quote
 
 _CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 _EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
+
+
+def applies(t: Tables, command: bytes, unknown: Unknown | None) -> bool:
+    """Returns False if a command must be applied without `check`. `unknown` belongs to its entry.
+
+    Our builds without peering kept Consul's `exported-services` but did not check, and their logs must keep
+    their effect. Their commands lack the `Hash` that the same Consul has put into all of its own.
+    """
+    if (decided := protects_exports(command)) is not UNSET:
+        return decided
+    of_exports = t.unknown.get((MessageType.CONFIG_ENTRY, _EXPORTS))
+    return b"Hash" in (unknown or ()) or b"Hash" not in (of_exports or ())
 
 
 def check(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:

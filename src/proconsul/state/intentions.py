@@ -78,7 +78,8 @@ def _mutate(tx: Transaction, op: str, mutation: ixn.IntentionMutation) -> None:
         raise StateError(str(error)) from error
     if entry is not None:
         # This drops Consul's `Hash`. With the old one, its secondaries would skip the change.
-        request = ConfigEntryRequest(UPSERT if entry.sources else DELETE, "", entry)
+        op = UPSERT if entry.sources else DELETE
+        request = ConfigEntryRequest(op, "", entry, protects_exports=True)
         config_entries.apply(tx, request.to_wire())
 
 

@@ -158,8 +158,6 @@ def _delete(tx: Transaction, request: p.NameRequest) -> None:
         if not peering.has_ended:
             raise StateError("cannot delete a peering without first marking for deletion")
         tx.remove(tx.t.peerings, key)
-        if key in tx.t.imported and not tx.t.imported[key].nodes:
-            tx.remove(tx.t.imported, key)
         _note_change(tx, PEERINGS)
 
 

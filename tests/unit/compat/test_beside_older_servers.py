@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from proconsul.cluster.router import AREA_WAN
 from proconsul.cluster.server_meta import parse_server
 from proconsul.compat.capabilities import Capability
 from proconsul.domain import requirements
 from proconsul.domain.catalog.types import NodeService, ServiceConnect, ServicePort
 from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.types import CAConfiguration
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.peering.types import Peering, PeeringWriteRequest
+from proconsul.util.errors import ProconsulError
 from tests.support.single_server import call, error_of, leading_server
 
 TAGS = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2", "id": "s2", "dc": "dc1"}
@@ -65,6 +71,41 @@ async def test_only_new_fields_wait_until_gossip_knows_the_leader(
         server.routes.check_write("dc1", NodeService(socket_path="/run/web.sock"))
         with pytest.raises(NoLeaderError):
             server.routes.check_write("dc1", NodeService(ports=[ServicePort("http", 80)]))
+
+
+@pytest.mark.parametrize(
+    ("other", "release"),
+    [
+        (CONSUL, "Consul 1.8"),
+        (parse_server("s2", "127.0.0.2", TAGS | {"build": "1.15.4:"}), "Consul 1.9 to 1.15"),
+        (OLDER, "an older proconsul"),
+    ],
+)
+async def test_peering_is_refused_beside_a_server_that_lacks_it(other: Any, release: str) -> None:
+    command = PeeringWriteRequest(Peering(str(uuid.uuid4()), "east"))
+    entries = (
+        {"Kind": "exported-services", "Name": "default"},
+        {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}},
+    )
+    async with leading_server() as server:
+        server.context.replicas.joining = other
+        with pytest.raises(ProconsulError, match=f"{release}, which cannot store peerings: .* s2"):
+            await server.context.apply(MessageType.PEERING_WRITE, command)
+        for entry in map(from_map, entries):
+            assert release in await error_of(server, "ConfigEntry.Apply", entry=entry)
+
+
+@pytest.mark.parametrize("tags", [{"build": "1.16.4:"}, {"proconsul": "0.1.0"}])
+async def test_no_deletion_of_a_secondarys_exports_reaches_a_server_that_would_redirect_it(
+    tags: dict[str, str],
+) -> None:
+    other = parse_server("s2", "127.0.0.2", TAGS | tags | {"dc": "dc2"})
+    assert other
+    async with leading_server() as server:
+        server.router.add_server(AREA_WAN, other)
+        entry = from_map({"Kind": "exported-services", "Name": "default"})
+        error = await error_of(server, "ConfigEntry.Delete", datacenter="dc2", entry=entry)
+        assert "nothing was written to dc2" in error
 
 
 @pytest.mark.parametrize(

@@ -60,10 +60,12 @@ async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> A
             f"proconsul cannot change {kind} entries beside a server of {older.release.label}: "
             f"let that server lead, or {older.remedy}"
         )
-    if servers.has(Capability.OWN_KINDS):
-        # Older builds would accept what we refuse, and a secondary cannot refuse the primary's entries.
-        is_copy = not context.config.identity.is_primary and kind not in c.LOCAL_KINDS
-        request = replace(request, protects_exports=servers.has(Capability.PEERING) and not is_copy)
+    # A secondary cannot refuse the primary's entries, and older builds would accept what we refuse.
+    is_copy = not context.config.identity.is_primary and kind not in c.LOCAL_KINDS
+    is_lenient = servers.has(Capability.OWN_KINDS) and (
+        is_copy or not servers.has(Capability.PEERING)
+    )
+    request = replace(request, protects_exports=not is_lenient)
     joining = CONSUL_1_16 if context.store.tables.intentions_migrated else CONSUL_1_8
     if older or (servers.has(Capability.OWN_KINDS) and not joining.has(needed)):
         return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)

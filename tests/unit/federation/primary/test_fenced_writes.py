@@ -15,6 +15,7 @@ from proconsul.domain.acl.types import ACLAuthMethod, ACLPolicy, ACLRole, ACLTok
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.promotion import HANDOVER, Handover
 from proconsul.domain.federation.states import FederationState
+from proconsul.domain.mesh.config_entries.kinds import ExportedServicesConfigEntry
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc.methods import METHODS
 from proconsul.runtime.wakeup import Signal
@@ -29,7 +30,7 @@ NOT_SHARED = {
     "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal",
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
-    "Machines.Revoke", "Machines.Withdraw",
+    "Machines.Revoke", "Machines.Withdraw", "Peering",
     "AgentCA.SignIntermediate", "Enrolment.GossipKeys",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
@@ -67,6 +68,8 @@ async def test_reads_and_local_writes_continue_during_a_handover() -> None:
         await _begin_handover(server)
         await call(server, "Catalog.Register", node="n1", address="10.0.0.1")
         await call(server, "KVS.Apply", op="delete-tree")
+        for name in ("ConfigEntry.Apply", "ConfigEntry.Delete"):
+            await call(server, name, entry=ExportedServicesConfigEntry(name="default"))
         for name in ("ACL.TokenList", "ConfigEntry.ListAll", "Intention.List", "ConnectCA.Roots"):
             await call(server, name)
 

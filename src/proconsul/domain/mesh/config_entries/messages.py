@@ -116,19 +116,11 @@ class _Values:
 
 
 class _RequestBody(msgspec.Struct, frozen=True):
+    Op: str = ""
     Datacenter: str = ""
     Entry: Raw = Raw(b"\xc0")
-    Op: str = ""
     Token: str = ""
-
-
-class _UncheckedBody(msgspec.Struct, frozen=True):
-    """Builds without peering did not protect exported chains. This order of keys identifies their logs."""
-
-    Op: str
-    Datacenter: str
-    Entry: Raw
-    Token: str
+    ProtectsExports: bool | UnsetType = UNSET
 
 
 class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
@@ -140,14 +132,13 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     token: str = ""
     dropped: tuple[str, ...] = ()
     """The fields that a sender has set and `entry` lacks."""
-    protects_exports: bool = True
-    """False lets the command break exported chains. Only a leader sets it: `from_wire` does not."""
+    protects_exports: bool | UnsetType = UNSET
+    """False lets the command break exported chains. Only a leader sets it, and `from_wire` drops it."""
 
     @override
     def to_wire(self) -> bytes:
-        layout = _RequestBody if self.protects_exports else _UncheckedBody
-        body = layout(
-            Op=self.op, Datacenter=self.datacenter, Entry=pack(self.entry), Token=self.token
+        body = _RequestBody(
+            self.op, self.datacenter, pack(self.entry), self.token, self.protects_exports
         )
         return _message(self.entry.KIND, body)
 
@@ -170,7 +161,7 @@ def is_local_write(request: object) -> bool:
     return isinstance(request, ConfigEntryRequest) and request.entry.KIND in c.LOCAL_KINDS
 
 
-def _message(kind: str, body: _RequestBody | _UncheckedBody) -> bytes:
+def _message(kind: str, body: _RequestBody) -> bytes:
     return bytes(raw_bytes(encode(kind) + encode(body)))
 
 
@@ -184,11 +175,11 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     return body.Op, kind, _struct(body.Entry)
 
 
-def protects_exports(data: bytes) -> bool:
-    """Returns `protects_exports` of an encoded request. It is True for all commands of Consul."""
+def protects_exports(data: bytes) -> bool | UnsetType:
+    """Returns that field of an encoded request. Consul and our builds without peering do not set it."""
     values = _Values(data)
     values.string()
-    return not values.raw().startswith(b"\x84\xa2Op")
+    return decode(values.raw(), _RequestBody).ProtectsExports
 
 
 def count_request_values(data: bytes) -> int:
