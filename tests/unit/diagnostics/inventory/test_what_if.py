@@ -267,3 +267,35 @@ def test_only_the_mode_local_gets_around_a_lost_link(
     federation.facts["dc3"].next_hops = {"dc1": ("dc1", "dc2")}
     federation.configure("proxy-defaults", "global", MeshGateway={"Mode": mode})
     assert federation.without(links="dc1/dc3").verdict == verdict
+
+
+def imported_api(federation: Federation) -> None:
+    """dc3 imports the `api` of acme, and has one of its own."""
+    federation.service("dc3", "api")
+    proxy = catalog.ConnectProxyConfig("api")
+    federation.register("dc3", "p", "far", kind=catalog.CONNECT_PROXY, proxy=proxy, peer_name="acme")
+
+
+def test_a_call_to_a_peer_is_not_one_to_our_service_of_that_name() -> None:
+    federation, local = Federation(), catalog.MeshGatewayConfig("local")
+    imported_api(federation)
+    upstream = catalog.Upstream(destination_name="api", destination_peer="acme", mesh_gateway=local)
+    federation.service("dc3", "shop", upstream)
+    federation.intend("shop", "api", "allow")
+    [call] = calls(federation.inventory, "shop").calls
+    [target] = call.targets
+    assert (call.destination, target.datacenter) == ("api.acme.peer", "acme.peer")
+    assert (target.healthy, target.decision) == (1, "unknown")
+    assert call not in calls(federation.inventory, "api").calls
+    lost = federation.without(gateways="dc3/g1 dc3/g2").routes
+    assert ("api.acme.peer", "nowhere") in [(route.destination, route.outcome) for route in lost]
+
+
+def test_calls_fail_over_to_a_peer_if_it_exports_the_service() -> None:
+    federation = Federation()
+    federation.fail_over(Targets=[{"Peer": "acme"}])
+    assert federation.without(datacenters="dc1").routes[0].after is None
+    imported_api(federation)
+    after = federation.without(datacenters="dc1").routes[0].after
+    assert after is not None
+    assert (after.service, after.healthy) == ("api.acme.peer", 1)

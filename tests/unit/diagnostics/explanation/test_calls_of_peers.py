@@ -1,0 +1,154 @@
+"""`mesh why` explains calls to and from a peer, and never takes the peer's `web` or `api` for ours."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation import collector, facts
+from proconsul.diagnostics.explanation.report import Report
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering.types import TerminateRequest
+from proconsul.mesh.envoy.rbac import access_of
+from proconsul.peering.tracker import Cause
+from proconsul.rpc import methods
+from proconsul.util.steps import run_to_completion
+from tests.support.blocking import run_blocking
+from tests.support.endpoint_support import authorizer_for
+from tests.support.peer_status_support import Peered
+from tests.support.why_support import NOW, TwoDatacenters, to_api
+
+AT_BEST = "unknown at intention: peer-decides"
+
+
+class Mesh(Peered):
+    """We have a `web` and an `api` of our own, and acme has both too."""
+
+    def __init__(self) -> None:
+        self.both = TwoDatacenters()
+        super().__init__(self.both.dc1)
+        self.server.sidecar("web", to_api(destination_peer="acme"))
+        self.server.sidecar("api")
+
+    def why(self, **peers: str) -> Report:
+        call = facts.MeshCall("web", "api", "dc1", **peers)
+        known = facts.Facts(call, self.server.authorizer, default_allows=False, now=NOW)
+        report = run_blocking(collector.explain(known, "secret", self.both.rpc))
+        assert not known.missing
+        return report
+
+    def outcome(self, **peers: str) -> str:
+        report = self.why(**peers)
+        hop = report.problem
+        return f"{report.verdict} at {hop.hop}: {hop.cause}" if hop else "works"
+
+    def remedy_of(self, **peers: str) -> str:
+        problem = self.why(**peers).problem
+        return problem.remedy if problem else ""
+
+
+@pytest.fixture
+def mesh() -> Mesh:
+    return Mesh()
+
+
+def test_a_call_to_a_peer_needs_its_export_its_gateway_and_its_intention(mesh: Mesh) -> None:
+    mesh.intend("api", ("web", "", "allow"))
+    assert mesh.outcome() == "fails at export: not-exported-by-peer"
+    assert "services export -name api -consumer-peers <its name for us>" in mesh.remedy_of()
+    mesh.imports("api", gateway="")
+    assert mesh.outcome() == "fails at remote-gateway: no-peer-gateway"
+    mesh.imports("api")
+    assert mesh.outcome() == mesh.outcome(upstream_peer="acme") == AT_BEST
+    assert '{"Name": "web", "Peer": "<its name for us>", "Action": "allow"}' in mesh.remedy_of()
+    assert [path.target for path in mesh.why().paths] == ["api of the peer acme"]
+
+
+def test_the_mode_local_needs_our_gateway(mesh: Mesh) -> None:
+    mesh.imports("api")
+    mesh.server.sidecar("web", to_api(mode="local", destination_peer="acme"))
+    assert mesh.outcome() == "fails at local-gateway: no-gateway"
+    mesh.gateway()
+    assert mesh.outcome() == AT_BEST
+
+
+def test_calls_outlast_the_stream_but_not_the_peering(mesh: Mesh) -> None:
+    mesh.imports("api")
+    mesh.fail(Cause.SECRET_REFUSED)
+    assert mesh.outcome() == "unknown at peering: secret-refused"
+    mesh.apply(MessageType.PEERING_TERMINATE, TerminateRequest(mesh.row.id))
+    assert mesh.outcome() == mesh.outcome(source_peer="acme") == "fails at peering: terminated"
+    assert mesh.outcome(source_peer="other") == "fails at peering: unknown-peer"
+
+
+def test_an_upstream_for_one_place_does_not_count_for_another(mesh: Mesh) -> None:
+    assert mesh.outcome(upstream_peer="other") == "fails at source: no-upstream"
+    assert mesh.outcome(upstream_datacenter="dc1") == "fails at source: no-upstream"
+    mesh.server.sidecar("web", to_api())
+    assert mesh.outcome(upstream_peer="acme") == "fails at source: no-upstream"
+
+
+def test_our_resolver_redirects_and_fails_over_to_a_peer_but_does_not_route_its_service(
+    mesh: Mesh,
+) -> None:
+    mesh.imports("api")
+    mesh.server.configure("service-resolver", "api", Redirect={"Service": "nowhere"})
+    assert mesh.outcome() == AT_BEST
+    mesh.server.sidecar("web", to_api())
+    mesh.intend("api", ("web", "", "allow"))
+    mesh.server.configure("service-resolver", "api", Redirect={"Peer": "acme"})
+    assert mesh.outcome() == AT_BEST
+    mesh.server.configure("service-resolver", "api", Failover={"*": {"Targets": [{"Peer": "acme"}]}})
+    assert mesh.outcome() == "works"
+    mesh.server.sidecar("api", status="critical")
+    assert [path.role for path in mesh.why().paths] == ["skipped", "used"]
+    assert mesh.outcome() == AT_BEST
+
+
+def test_a_transparent_proxy_reaches_every_imported_service(mesh: Mesh) -> None:
+    proxy = replace(catalog.ConnectProxyConfig("web"), mode=catalog.TRANSPARENT)
+    mesh.server.register("web-sidecar-proxy", kind=catalog.CONNECT_PROXY, proxy=proxy)
+    assert mesh.outcome(upstream_peer="acme") == "fails at export: not-exported-by-peer"
+    mesh.imports("api")
+    assert mesh.outcome(upstream_peer="acme") == AT_BEST
+
+
+def test_a_call_from_a_peer_needs_an_export_our_gateway_and_an_intention_with_peer(mesh: Mesh) -> None:
+    mesh.intend("api", ("web", "", "allow"), ("*", "", "allow"))
+    assert mesh.outcome(source_peer="acme") == "fails at export: not-exported"
+    mesh.export("api")
+    assert mesh.outcome(source_peer="acme") == "fails at local-gateway: no-gateway"
+    mesh.gateway()
+    assert mesh.outcome(source_peer="acme") == "fails at intention: denied-by-default"
+    assert '{"Name": "web", "Peer": "acme", "Action": "allow"}' in mesh.remedy_of(source_peer="acme")
+    mesh.intend("api", ("web", "", "deny"), ("web", "acme", "allow"))
+    mesh.server.sidecar("web", status="critical")
+    assert mesh.outcome(source_peer="acme") == "works"
+    assert mesh.why(source_peer="acme").source == "web.acme.peer"
+
+
+def test_the_intentions_for_a_peer_are_evaluated_as_by_its_proxies(mesh: Mesh) -> None:
+    mesh.export("api")
+    mesh.gateway()
+    sources = [("web", "acme"), ("*", "acme"), ("web", "")]
+    for *actions, for_all in product(("", "allow", "deny"), repeat=len(sources) + 1):
+        rows = [(*source, action) for source, action in zip(sources, actions, strict=True) if action]
+        mesh.intend("api", ("web", "other", "allow"), *rows)
+        mesh.intend("*", ("web", "acme" if for_all else "other", for_all or "allow"))
+        intentions = run_to_completion(mesh.server.store.intentions.all()).value.all
+        access = access_of(intentions, default_allows=False).peers.get("acme")
+        is_allowed = access is not None and access.sources.get("web", access.others)
+        assert (mesh.outcome(source_peer="acme") == "works") == is_allowed, (rows, for_all)
+
+
+def test_a_peering_that_cannot_be_read_is_not_taken_for_working(mesh: Mesh) -> None:
+    mesh.imports("api")
+    rules = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }'
+    mesh.server.authorizer = authorizer_for(rules)
+    assert mesh.outcome() == "unknown at peering: missing-rights"
+    mesh.server.fixed[methods.INTERNAL_PEERING_STATUS] = UnknownMethodError("method")
+    assert mesh.outcome(source_peer="acme") == "unknown at peering: no-answer"
