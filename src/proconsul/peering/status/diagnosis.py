@@ -13,7 +13,7 @@ from proconsul.domain.federation.remedies import (
     wait,
 )
 from proconsul.peering.status import remedies
-from proconsul.peering.status.facts import Connection, Home, Services, Trust
+from proconsul.peering.status.facts import Connection, Home, Services, StreamReport, Trust
 from proconsul.peering.status.report import (
     Finding,
     PeerProblem,
@@ -23,7 +23,7 @@ from proconsul.peering.status.report import (
     worst_health,
 )
 from proconsul.peering.status.streams import stream_problem
-from proconsul.peering.tracker import StreamRecord, printable
+from proconsul.peering.tracker import printable
 from proconsul.util.clock import rfc3339
 from proconsul.util.gocase import go_lower
 
@@ -33,7 +33,7 @@ CALLER = "<its service>"
 
 def diagnose(home: Home, connection: Connection, trust: Trust, services: Services) -> PeerRow:
     """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
-    peering, stream = connection.peering, connection.stream or StreamRecord()
+    peering, stream = connection.peering, connection.stream or StreamReport()
     problems = list(filter(None, [stream_problem(home, connection)]))
     if not peering.has_ended:
         problems += _of_trust(home, peering.name, trust, stream)
@@ -70,7 +70,7 @@ def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[PeerProblem
         )
 
 
-def _of_trust(home: Home, peer: str, trust: Trust, stream: StreamRecord) -> Iterator[PeerProblem]:
+def _of_trust(home: Home, peer: str, trust: Trust, stream: StreamReport) -> Iterator[PeerProblem]:
     by_stream = investigate("bring the stream back, which carries the roots in both directions")
     if trust.refusal:
         yield Finding.BUNDLE_REFUSED.problem(
@@ -97,7 +97,7 @@ def _of_trust(home: Home, peer: str, trust: Trust, stream: StreamRecord) -> Iter
         )
 
 
-def _of_refusals(peer: str, stream: StreamRecord) -> Iterator[PeerProblem]:
+def _of_refusals(peer: str, stream: StreamReport) -> Iterator[PeerProblem]:
     if stream.refused_imports:
         yield Finding.IMPORT_REFUSED.problem(
             f"we refuse what the peer sends for {_refusals(stream.refused_imports)}",
@@ -111,8 +111,8 @@ def _of_refusals(peer: str, stream: StreamRecord) -> Iterator[PeerProblem]:
         )
 
 
-def _refusals(reasons: Mapping[str, str]) -> str:
-    name, reason = min(reasons.items())
+def _refusals(reasons: Sequence[tuple[str, str]]) -> str:
+    name, reason = reasons[0]
     others = f" and {len(reasons) - 1} more" if len(reasons) > 1 else ""
     return f"{quoted(name)}{others}: {quoted(reason)}"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Self
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import CONNECT_PROXY, connect_target
@@ -17,7 +18,8 @@ from proconsul.domain.mesh.rules import grant_of, health_of, of_cluster
 from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
-from proconsul.peering.tracker import StreamRecord
+from proconsul.peering.tracker import Failure, StreamRecord
+from proconsul.domain.base import ReportRecord
 from proconsul.pki.certificates import facts_of
 from proconsul.state.export_graph import chain_problem, routed_names
 from proconsul.state.store import Store
@@ -43,12 +45,36 @@ class Home:
     """When the mesh's CA last got a new root."""
 
 
+class StreamReport(ReportRecord, frozen=True):
+    """The part of a `StreamRecord` that the leader sends to followers. A new field needs a default."""
+
+    is_connected: bool = False
+    since_ns: int = 0
+    last_heartbeat_ns: int = 0
+    failure: Failure | None = None
+    refused_attempt: Failure | None = None
+    imported: tuple[str, ...] = ()
+    refused_imports: tuple[tuple[str, str], ...] = ()
+    refused_exports: tuple[tuple[str, str], ...] = ()
+    """Sorted pairs of a resource and the reason."""
+
+    @classmethod
+    def of(cls, record: StreamRecord, *, is_quiet: bool) -> Self:
+        """A quiet report lacks the parts that grow with the number of services."""
+        state = record.is_connected, record.since_ns, record.last_heartbeat_ns
+        failures = record.failure, record.refused_attempt
+        if is_quiet:
+            return cls(*state, *failures)
+        imports, exports = sorted(record.refused_imports.items()), sorted(record.refused_exports.items())
+        return cls(*state, *failures, tuple(record.imported), tuple(imports), tuple(exports))
+
+
 @dataclass(frozen=True, slots=True)
 class Connection:
     """The stream of one peering. `stream` is None if the leader has not reported."""
 
     peering: Peering
-    stream: StreamRecord | None
+    stream: StreamReport | None
     has_token: bool = False
     """True while the acceptor has a token that can be used."""
     has_secret: bool = False
@@ -97,7 +123,7 @@ def read_home(store: Store, datacenter: str, now_s: float) -> Home:
     )
 
 
-def read_connection(store: Store, peering: Peering, stream: StreamRecord | None) -> Connection:
+def read_connection(store: Store, peering: Peering, stream: StreamReport | None) -> Connection:
     secrets = store.peerings.secrets(peering.id)
     return Connection(peering, stream, bool(secrets.establishment), bool(secrets.stream))
 

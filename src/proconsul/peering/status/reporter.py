@@ -11,7 +11,7 @@ import msgspec
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import decode, encode
+from proconsul.domain.base import decode, encode, prepared
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import InspectRequest, ServerReport
@@ -26,7 +26,7 @@ from proconsul.domain.peering.types import ACTIVE
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose, unknown_peers
 from proconsul.peering.status.report import Finding, PeeringReport
-from proconsul.peering.tracker import StreamRecord, StreamTracker
+from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
@@ -41,7 +41,7 @@ LEADER_S = 1.5
 """How long a follower waits for the leader. `mesh why` waits 2 s for the whole report."""
 _NEEDS = 'the token needs peering = "read"'
 
-Streams = dict[str, StreamRecord]
+Streams = dict[str, facts.StreamReport]
 """By the ID of the peering. Nothing is known about the stream of one that is missing."""
 
 
@@ -75,18 +75,14 @@ class PeeringReporter:
             deadline = asyncio.get_running_loop().time() + LEADER_S
             with suppress(ProconsulError, TimeoutError, msgspec.DecodeError):
                 response = decode(await self._routes.send(leader, *request, deadline), ServerReport)
-                return msgspec.json.decode(response.document, type=Streams)
+                return msgspec.json.decode(response.document, type=prepared(Streams))
         return {}
 
     def _own_streams(self, *, is_quiet: bool) -> Streams:
-        found = {}
-        for peering in self._store.peerings.all().value:
-            record = self._tracker.status(peering.id)
-            record = dataclasses.replace(record, imported=list(record.imported), exported=())
-            if is_quiet:
-                record.imported, record.refused_imports, record.refused_exports = (), {}, {}
-            found[peering.id] = record
-        return found
+        return {
+            row.id: facts.StreamReport.of(self._tracker.status(row.id), is_quiet=is_quiet)
+            for row in self._store.peerings.all().value
+        }
 
     async def _listed_streams(self, token: str) -> Streams:
         """A leader of Consul says which streams are connected, but not why the others are not."""
@@ -98,9 +94,9 @@ class PeeringReporter:
                 async with asyncio.timeout(LEADER_S):
                     rows = (await self._context.call(methods.PEERING_LIST, request)).peerings or ()
                 return {
-                    row.id: StreamRecord(
+                    row.id: facts.StreamReport(
                         is_connected=True,
-                        imported=(row.stream_status and row.stream_status.imported_services) or (),
+                        imported=tuple((row.stream_status and row.stream_status.imported_services) or ()),
                     )
                     for row in rows
                     if row.state == ACTIVE

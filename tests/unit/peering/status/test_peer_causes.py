@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
 from proconsul.domain.base import raw_time
-from proconsul.domain.catalog.types import Upstream
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -19,10 +18,10 @@ from proconsul.federation.status.status_report import FederationStatus, public_j
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose
 from proconsul.peering.status.report import Finding, PeeringReport
-from proconsul.peering.tracker import Cause, PeerError, StreamRecord, note_outcome
+from proconsul.peering.tracker import Cause, PeerError, note_outcome
 from tests.support.endpoint_support import authorizer_for
 from tests.support.peer_status_support import DOMAIN, PEER_ROOT, Peered
-from tests.support.why_support import CLUSTER, NOW, certificate
+from tests.support.why_support import CLUSTER, NOW, certificate, to_api
 
 AS_DIALER = (
     "on a server of the peer acme, run `proconsul peering generate-token -name <its name for us>`; "
@@ -98,7 +97,7 @@ def test_a_stream_through_gateways_needs_one_of_ours(role: str, cause: str) -> N
 
 def test_a_peering_that_has_ended_has_no_other_problem() -> None:
     side = Peered()
-    side.server.sidecar("web", Upstream(destination_name="api", destination_peer="acme"))
+    side.server.sidecar("web", to_api(destination_peer="acme"))
     side.apply(MessageType.PEERING_TERMINATE, p.TerminateRequest(side.row.id))
     assert side.causes() == "fails terminated"
     assert side.remedy().startswith("on a server of dc1, run `proconsul peering delete -name acme`")
@@ -136,7 +135,7 @@ def test_the_bundle_needs_a_valid_root_and_a_domain_of_its_own(
 
 @pytest.mark.parametrize(("rotated_ns", "is_outdated"), [(4, False), (6, True)])
 def test_the_peer_lacks_a_root_that_is_newer_than_the_outage(rotated_ns: int, is_outdated: bool) -> None:
-    connection = facts.Connection(Peered().row, StreamRecord(since_ns=5), has_secret=True)
+    connection = facts.Connection(Peered().row, facts.StreamReport(since_ns=5), has_secret=True)
     home = facts.Home("dc1", 0.0, rotated_ns=rotated_ns)
     row = diagnose(home, connection, facts.Trust(DOMAIN, "", 1.0), facts.Services())
     assert (row.problems[-1].cause == "roots-not-sent") == is_outdated
@@ -181,7 +180,7 @@ def test_a_service_that_we_call_needs_an_export_and_a_gateway_at_the_peer(caller
     side, target = Peered(), {"Service": "api", "Peer": "acme"}
     side.server.sidecar("api")
     if caller == "upstream":
-        side.server.sidecar("web", Upstream(destination_name="api", destination_peer="acme"))
+        side.server.sidecar("web", to_api(destination_peer="acme"))
     elif caller == "redirect":
         side.server.configure("service-resolver", "far", Redirect=target)
     else:
@@ -216,7 +215,7 @@ def test_the_strings_of_a_peer_neither_control_the_terminal_nor_pass_for_a_comma
 
 def test_the_report_shows_only_what_the_token_may_read() -> None:
     side = Peered()
-    side.server.sidecar("web", Upstream(destination_name="api", destination_peer="acme"))
+    side.server.sidecar("web", to_api(destination_peer="acme"))
     side.intend("secret", ("web", "acme", "allow"))
     side.export("web", to="other")
     assert side.causes(authorizer_for('peering = "read"')) == "works"
