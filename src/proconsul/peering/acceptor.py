@@ -129,9 +129,9 @@ class Acceptor:
         return peering
 
     async def _serve(self, call: GrpcCall, peering: p.Peering, secret: str) -> None:
-        record = self._streams.tracker.record(peering.id)
-        if not record.openings.take(asyncio.get_running_loop().time()):
+        if not self._streams.may_open(peering):
             raise GrpcError(Status.UNAVAILABLE, "too many streams were opened, try again later")
+        record = self._streams.tracker.record(peering.id)
         await self._streams.serve(peering, Session(self._context, peering, secret, call, record))
 
     def _peering(self, peering_id: str) -> p.Peering | None:

@@ -18,7 +18,6 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.service_names import SIDECAR_SUFFIX
 from proconsul.domain.peering.types import DELETING, Peering, TerminateRequest
-from proconsul.net.stream import StreamError
 from proconsul.peering.exporter import Exporter
 from proconsul.peering.importer import Importer
 from proconsul.peering.protocol import MESSAGE_BYTES_MAX, Link, decode, diagnose
@@ -73,17 +72,18 @@ class Session:
         """The names of the resources that we have sent, by nonce."""
         self._outcome: asyncio.Future[Exception | None] = asyncio.Future()
         self._is_deleted = False
-        self.failure = PeerError(Cause.CLOSED, "the connection was closed")
-        """Why the stream has ended, once it has."""
+        self.failure: PeerError | None = PeerError(Cause.CLOSED, "the connection was closed")
+        """Why the stream has ended, once it has. It is None if `run` has returned."""
 
     def stop(self, error: Exception | None) -> None:
         """Makes `run` raise the error, or return. Only the first call counts."""
         if not self._outcome.done():
-            self._outcome.set_result(None if self._is_deleted else error)
-            self.failure = diagnose(error or StreamError("the peering has changed"))
+            error = None if self._is_deleted else error
+            self._outcome.set_result(error)
+            self.failure = diagnose(error) if error else None
 
     async def run(self, first: bytes | None = None) -> None:
-        """Returns if the peering has ended or changed, and otherwise raises why the stream has failed.
+        """Returns if the peering has ended or the stream is outdated, and raises if the stream fails.
 
         `first` is a message that the caller has received already.
         """

@@ -24,6 +24,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import TokenBucket
 
 if TYPE_CHECKING:
     from proconsul.peering.session import Session
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.peering")
 
 MEASURE_S = 5.0
+OPENINGS_PER_S, OPENINGS_BURST = 0.5, 5
+"""How often a dialer may open a stream. Each one costs a full export, and renews the limit for writes."""
 
 
 class NotLeadingError(ProconsulError):
@@ -45,6 +48,7 @@ class Streams:
         self.is_leading = False
         self._sessions: dict[str, tuple[Session, asyncio.Event]] = {}
         """By the ID of the peering. The event is set when the session has ended."""
+        self._openings: dict[str, TokenBucket] = {}
 
     async def run(self) -> None:
         tasks: dict[str, asyncio.Task[None]] = {}
@@ -58,8 +62,16 @@ class Streams:
                         for row in rows
                     }
                     self.tracker.keep_only(tasks)
+                    self._openings = {
+                        key: row for key, row in self._openings.items() if key in tasks
+                    }
                     self._measure(rows)
                     await next_change([watch], MEASURE_S if rows else None)
+
+    def may_open(self, peering: Peering) -> bool:
+        """Counts a stream that an authenticated dialer opens. Returns False if there were too many."""
+        bucket = self._openings.setdefault(peering.id, TokenBucket(OPENINGS_PER_S, OPENINGS_BURST))
+        return bucket.take(asyncio.get_running_loop().time())
 
     async def serve(self, peering: Peering, session: Session, first: bytes | None = None) -> None:
         """Runs a session in place of the present one, whose connection may be dead without our knowing.
@@ -67,7 +79,7 @@ class Streams:
         Raises `NotLeadingError`, and the errors of the session and of Raft.
         """
         while present := self._sessions.get(peering.id):
-            present[0].stop(PeerError(Cause.CLOSED, "a newer stream has replaced this one"))
+            present[0].stop(None)
             await present[1].wait()
         if not self.is_leading:
             raise NotLeadingError("this server does not lead")
@@ -83,20 +95,24 @@ class Streams:
             ended.set()
             self.report(peering, session.failure)
 
-    def report(self, peering: Peering, error: PeerError) -> None:
+    def report(self, peering: Peering, error: PeerError | None) -> None:
         """Records why a peering has no stream. Only a new cause is logged."""
         row = self._peerings.with_id(peering.id).value
         if row is None or not self.is_leading:
             return
         record = self.tracker.record(row.id)
-        record.fail(error)
-        if row.has_ended:
-            record.failure = None
-        elif record.failure and record.failure.count == 1:
+        record.fail(None if row.has_ended else error)
+        if error and record.failure and record.failure.count == 1:
             log.warning("no stream to a peer: peer=%s cause=%s: %s", row.name, error.cause, error)
 
     @contextmanager
     def _leading(self) -> Iterator[None]:
+        for row in self._peerings.all().value:
+            if not row.is_dialer and self._peerings.stream_secret(row.id):
+                waiting = PeerError(
+                    Cause.NOT_DIALED, "the peer has not connected to this leader yet"
+                )
+                self.tracker.record(row.id).fail(waiting)
         self.is_leading = True
         try:
             yield
@@ -120,7 +136,7 @@ class Streams:
                 if row.state == DELETING or not is_clean:
                     await self._remove(row)
             elif not row.is_dialer:
-                await self._expect_dialer(row, is_established=bool(secret))
+                await self._ensure_server_token()
             elif secret:
                 await self._dial(peering_id, secret)
             is_clean = row.has_ended
@@ -140,13 +156,9 @@ class Streams:
         while present := self._sessions.get(peering_id):
             await present[1].wait()
 
-    async def _expect_dialer(self, peering: Peering, *, is_established: bool) -> None:
-        context, record = self.context, self.tracker.record(peering.id)
-        if is_established and not (record.since_ns or peering.id in self._sessions):
-            record.fail(
-                PeerError(Cause.NOT_DIALED, "the peer has not connected to this leader yet")
-            )
-        # With this token, servers request their certificate. Consul's leaders always write it.
+    async def _ensure_server_token(self) -> None:
+        """With this token, servers request their certificate. Consul's leaders always write it."""
+        context = self.context
         lacks_token = (
             context.config.acl.enabled and not context.store.metadata.row(SERVER_TOKEN).value
         )

@@ -16,11 +16,8 @@ from msgspec.structs import replace
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.errors import DomainError
 from proconsul.domain.peering import types as p
-from proconsul.util.throttle import TokenBucket
 
 DETAIL_CHARS_MAX = 300
-OPENINGS_PER_S, OPENINGS_BURST = 0.5, 5
-"""How often a dialer may open a stream. Each one costs a full export, and renews the limit for writes."""
 REFUSALS_MAX = 64
 """How many refused resources are remembered for each peering and direction."""
 
@@ -89,19 +86,17 @@ class StreamRecord:
     """Our reason for each resource whose last version we have refused, by the name of the resource."""
     refused_exports: dict[str, str] = field(default_factory=dict)
     """The peer's reason for each resource whose last version it has refused."""
-    openings: TokenBucket = field(
-        default_factory=lambda: TokenBucket(OPENINGS_PER_S, OPENINGS_BURST)
-    )
 
     def connect(self) -> None:
         self.is_connected, self.since_ns = True, time.time_ns()
         self.failure = self.refused_attempt = None
         self.refused_imports, self.refused_exports = {}, {}
 
-    def fail(self, error: PeerError) -> None:
+    def fail(self, error: PeerError | None) -> None:
+        """Notes that there is no stream. Without an error, it was ended on purpose."""
         if self.is_connected or not self.since_ns:
             self.is_connected, self.since_ns = False, time.time_ns()
-        self.failure = _next_failure(self.failure, error)
+        self.failure = _next_failure(self.failure, error) if error else None
 
     def refuse_attempt(self, error: PeerError) -> None:
         self.refused_attempt = _next_failure(self.refused_attempt, error)
