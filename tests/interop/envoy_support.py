@@ -18,7 +18,13 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from proconsul.cli.mesh.envoy.bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
+from proconsul.cli.mesh.envoy.bootstrap import (
+    AgentAddress,
+    Bootstrap,
+    envoy_argv,
+    find_envoy,
+    with_quick_drain,
+)
 from proconsul.mesh.envoy.errors import UnknownProxyError
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.testing.ports import free_port
@@ -90,7 +96,9 @@ class EnvoyProcess:
 
 
 @contextlib.asynccontextmanager
-async def running_envoy(proxy_id: str, xds_port: int, folder: Path) -> AsyncIterator[EnvoyProcess]:
+async def running_envoy(
+    proxy_id: str, xds_port: int, folder: Path, *, drains_quickly: bool = False
+) -> AsyncIterator[EnvoyProcess]:
     admin = ("127.0.0.1", free_port())
     bootstrap = Bootstrap(
         proxy_id, "mesh-gateway", AgentAddress("127.0.0.1", xds_port), admin, token="a-token"
@@ -98,7 +106,10 @@ async def running_envoy(proxy_id: str, xds_port: int, folder: Path) -> AsyncIter
     config = folder / f"{proxy_id}.json"
     config.write_bytes(bootstrap.as_json())
     log = folder / f"{proxy_id}.log"
-    argv = envoy_argv(envoy_binary(), str(config), ["--concurrency", "1", "-l", "warning"])
+    options = ["--concurrency", "1", "-l", "warning"]
+    argv = envoy_argv(
+        envoy_binary(), str(config), with_quick_drain(options) if drains_quickly else options
+    )
     with log.open("wb") as output:
         process = subprocess.Popen(argv, stdout=output, stderr=output)  # noqa: ASYNC220 - immediately
     try:

@@ -24,6 +24,7 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
+from proconsul.domain.peering.requests import IndexedExportedServices, IndexedTrustBundles
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.queries import ProxyQueries
@@ -75,6 +76,8 @@ class Servers:
         self.set(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, ServiceConfigResponse())
         self.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[]]))
         self.set(methods.ACL_TOKEN_READ, ACLTokenResponse())
+        self.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles())
+        self.set(methods.INTERNAL_EXPORTED_SERVICES, IndexedExportedServices())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
 
     def set(self, name: str, response: Any) -> None:

@@ -75,7 +75,8 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     stored_intentions: bool | UnsetType = UNSET
     """Asks `Intention.List` for rows and entries separately, for replication. Consul ignores it."""
     legacy: bool | UnsetType = UNSET
-    """Asks `Intention.List` for rows only. Consul's secondaries migrate once there are none."""
+    """Asks `Intention.List` for rows only. Consul's secondaries migrate once there are none.
+    With False, the response also has the sources in cluster peers."""
     kinds: list[str] | UnsetType | None = UNSET
     """`ConfigEntry.ListAll` of Consul 1.9 and later returns newer kinds only if they are named here."""
     peer_name: str | UnsetType = UNSET

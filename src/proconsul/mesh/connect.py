@@ -1,7 +1,7 @@
 """Gives certificates to services of the mesh, and tells who may connect to them.
 
-The latter follows `agent/connect_auth.go`: intentions decide, then ACLs. The trust domain of the
-client's certificate is not compared: TLS has verified it.
+The latter follows `agent/connect_auth.go`: intentions decide, then ACLs. Unlike there, the client must
+be in our trust domain, so that a service of another cluster does not pass for ours.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import CachedLeaf, LeafManager
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.reads.agent_cache.cache import Cache, CacheMeta
-from proconsul.reads.agent_cache.types import INTENTION_MATCH
+from proconsul.reads.agent_cache.types import CA_ROOTS, INTENTION_MATCH
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -90,6 +91,11 @@ class AgentConnect:
             raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
         (await self._authorizer(token)).require("service:write", target)
         intentions, removed, meta = await self._intentions(target, token)
+        roots, _ = await self._cache.get(
+            CA_ROOTS, DCSpecificRequest(datacenter=self._identity.datacenter)
+        )
+        if client.host.lower() not in roots.trust_domains:
+            return False, "Only services of this cluster's trust domain may connect", meta
         if client.datacenter in removed:
             return (
                 False,

@@ -36,7 +36,9 @@ class ProxyReads:
     async def bundles(self, request: pr.ServiceBundlesQuery, call: Call) -> pr.IndexedTrustBundles:
         """Returns the trust bundles of the peers that may call a service. It needs `service:write`."""
         refuse(None if request.service_name else "missing service name")
-        call.authorizer.require("service:write", request.service_name)
+        # The caller chooses the name, and the token of an enrolled gateway writes its own only on one node.
+        if request.kind != MESH_GATEWAY or not call.authorizer.service_write_any():
+            call.authorizer.require("service:write", request.service_name)
         of_service = partial(
             self._store.exports.bundles_for, request.service_name, self._context.datacenter
         )

@@ -9,9 +9,13 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
+from itertools import islice
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -41,6 +45,8 @@ _CERTIFICATE_PARTS_MAX = _REQUEST_PARTS_MAX + 256
 _ROOT_CHAIN_MAX = 8
 _PEM_CHARS_MAX = 64 * 1024
 """The limit for a request, a key or a chain of certificates. Real ones have a few KiB."""
+_FOREIGN_MAX = 64
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
 _KEY_ALGORITHMS = {
     PublicKeyAlgorithmOID.EC_PUBLIC_KEY: bytes.fromhex("2a8648ce3d0201"),
     PublicKeyAlgorithmOID.RSAES_PKCS1_v1_5: bytes.fromhex("2a864886f70d010101"),
@@ -92,6 +98,30 @@ def load_certificate(pem: str) -> x509.Certificate:
     except _UNREADABLE as error:
         raise CertificateError(f"certificate cannot be read: {error}") from error
     return found
+
+
+def readable_certificates(pems: Iterable[str]) -> list[str]:
+    """Returns the certificates in texts from another cluster, encoded anew. The rest is dropped.
+
+    It reads `_PEM_CHARS_MAX` characters of each of the first `_FOREIGN_MAX` texts, and as many certificates.
+    """
+    texts = (pem[:_PEM_CHARS_MAX] for pem in islice(pems, _FOREIGN_MAX))
+    blocks = (block[0] for text in texts for block in _CERTIFICATE.finditer(text))
+    found = []
+    for block in islice(blocks, _FOREIGN_MAX):
+        with suppress(CertificateError):
+            found.append(load_certificate(block).public_bytes(serialization.Encoding.PEM).decode())
+    return found
+
+
+@lru_cache(maxsize=4)  # all proxies of an agent ask about the same roots
+def is_anchored(roots_pem: str) -> bool:
+    """Returns True if the text has certificates, and also the issuer of each of them."""
+    try:
+        roots = list(map(load_certificate, _CERTIFICATE.findall(roots_pem)))
+    except CertificateError:
+        return False
+    return bool(roots) and {root.issuer for root in roots} <= {root.subject for root in roots}
 
 
 def load_key(pem: str) -> PrivateKey:

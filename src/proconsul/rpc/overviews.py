@@ -166,7 +166,8 @@ async def _intentions(
     out = await call(methods.INTENTION_MATCH, request)
     deciding: dict[str, Intention] = {}
     for row in (out.matches and out.matches[0]) or ():
-        if WILDCARD not in deciding:  # a wildcard hides all of lower precedence
+        # A wildcard hides all of lower precedence.
+        if WILDCARD not in deciding and not row.is_foreign:
             deciding.setdefault(row.destination_name if side == "source" else row.source_name, row)
     return deciding
 

@@ -108,9 +108,13 @@ class ExportQueries:
     def bundles_for(self, service: str, datacenter: str) -> QueryResult[list[TrustBundle]]:
         """Returns the trust bundles of the peers that have an exported chain which leads to a service."""
         index, bundles, watch = self._peerings.bundles()
+        if (
+            not bundles
+        ):  # every sidecar asks, so config entries must not wake a cluster without peers
+            return QueryResult(index, [], watch)
         entries_index, entry, entries_watch = self._entry()
         sources = set[str]()
-        for name in self._entries.leading_to(service) if entry and bundles else ():
+        for name in self._entries.leading_to(service) if entry else ():
             chain = self._chain(service if name == go_lower(service) else name, datacenter)
             if chain and (service, datacenter) in chain.targets:
                 sources |= {name, c.WILDCARD}

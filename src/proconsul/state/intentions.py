@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple, TypeVar, cast
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.codec.decoding import decode_large
@@ -202,16 +201,6 @@ class IntentionQueries:
         entry = self._tables().config_entries.get(entry_key(SERVICE_INTENTIONS, destination))
         return cast("ServiceIntentionsConfigEntry | None", entry)
 
-    def peer_denials(self, destination: str) -> list[Intention]:
-        """Returns the sources in cluster peers that may not make every call, as plain denials."""
-        rows = (
-            intention_of(entry, source)
-            for entry in filter(None, map(self.entry, dict.fromkeys((destination, ixn.WILDCARD))))
-            for source in entry.sources or ()
-            if source.peer
-        )
-        return [replace(row, permissions=UNSET) for row in rows if row.action == ixn.DENY]
-
     def row_between(self, pair: Intention) -> Intention | None:
         """Returns the row with the same sides as `pair`, even if an entry hides it."""
         return INTENTIONS.named(self._tables(), INTENTIONS.name(pair))
@@ -233,15 +222,16 @@ class IntentionQueries:
         return QueryResult(index, ranked.by_id.get(uuid_key(intention_id)), watch)
 
     def find_exact(self, names: IntentionQueryExact) -> Steps[QueryResult[Intention | None]]:
-        """Returns the intention between two services. Those from cluster peers are never found."""
+        """Returns the intention between two services."""
         index, ranked, watch = yield from self.all()
         to = IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, names.destination_name)
         found = (
             row
             for row in ranked.matching(ixn.MATCH_DESTINATION, to)
             if (row.source_name, row.destination_name) == (names.source_name, to.name)
+            and (row.source_peer or "") == names.source_peer
         )
-        return QueryResult(index, None if names.source_peer else next(found, None), watch)
+        return QueryResult(index, next(found, None), watch)
 
     def get(self, intention_id: str) -> QueryResult[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""

@@ -15,9 +15,10 @@ _PATH = "/v1/connect/intentions"
 
 
 def _part(row: dict[str, Any], side: str) -> str:
-    """Returns the name of a side, with its namespace unless that is the default one."""
+    """Returns the name of a side, with its peer, and with its namespace unless that is the default one."""
     namespace, name = row.get(f"{side}NS") or "", row.get(f"{side}Name") or ""
-    return f"{namespace}/{name}" if namespace not in ("", "default") else name
+    peer = f"peer:{row[f'{side}Peer']}/" if row.get(f"{side}Peer") else ""
+    return peer + (f"{namespace}/{name}" if namespace not in ("", "default") else name)
 
 
 def _describe(row: dict[str, Any]) -> str:
@@ -50,9 +51,7 @@ class Finder:
         if self._all is None:
             self._all = self._client.get(_PATH) or []
         for row in self._all:
-            if (_part(row, "Source"), _part(row, "Destination")) == wanted and not row.get(
-                "SourcePeer"
-            ):
+            if (_part(row, "Source"), _part(row, "Destination")) == wanted:
                 return row
         return None
 

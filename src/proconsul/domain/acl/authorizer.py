@@ -90,6 +90,10 @@ class Authorizer:
         """Returns the permissions for the services and checks of one node of this datacenter."""
         return self
 
+    def on_own_node(self) -> Authorizer:
+        """Returns the permissions for the token's own machine, if that is in this datacenter."""
+        return self
+
     def for_certificates(self) -> Authorizer:
         """Returns the permissions that decide which services' certificates this datacenter signs."""
         return self

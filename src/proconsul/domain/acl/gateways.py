@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import CONSUL_SERVICE, MESH_GATEWAY, NodeService
 from proconsul.domain.errors import MeshWriteDeniedError, PermissionDeniedError
 from proconsul.util.gocase import go_lower
@@ -44,6 +45,16 @@ def needs_existing_gateway(
         return True
     # An application may be named gateway, too. Its service identity covers a sidecar, but no agent.
     return authorizer.service_write(name + _SIDECAR) and not authorizer.agent_read(node)
+
+
+def require_gateway_certificate(authorizer: Authorizer, *, has_managed_ca: bool) -> None:
+    """Raises `PermissionDeniedError` unless the token may get the certificate of the mesh gateways.
+
+    Its holder can pose as any service of a cluster peer. Consul demands `mesh:write`, which also runs
+    programs in all proxies. In a cluster of `setup`, the permission to register a gateway is enough.
+    """
+    if not (has_managed_ca and authorizer.on_own_node().service_write(MESH_GATEWAY)):
+        authorizer.require("mesh:write")
 
 
 def announces_server(service: NodeService) -> bool:

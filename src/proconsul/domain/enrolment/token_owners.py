@@ -59,7 +59,8 @@ class InstanceAuthorizer(Authorizer):
     """The permissions of such a token in one datacenter.
 
     All instances share one service name. Only `on_node` for the token's own machine may write that service,
-    so the token changes no other instance and no config entry. A gateway's token gets no certificate.
+    so the token changes no other instance and no config entry. A gateway's token gets no service's
+    certificate.
     """
 
     def __init__(self, granted: Authorizer, owner: TokenOwner, datacenter: str) -> None:
@@ -72,8 +73,12 @@ class InstanceAuthorizer(Authorizer):
         return self._granted if is_own else self
 
     @override
+    def on_own_node(self) -> Authorizer:
+        return self.on_node(self._owner.node)
+
+    @override
     def for_certificates(self) -> Authorizer:
-        return self if self._owner.kind == GATEWAY else self.on_node(self._owner.node)
+        return self if self._owner.kind == GATEWAY else self.on_own_node()
 
     @override
     def service_write(self, service: str) -> bool:

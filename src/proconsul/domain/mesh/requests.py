@@ -89,6 +89,8 @@ class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
     check: IntentionQueryCheck | None = None
     exact: IntentionQueryExact | UnsetType | None = UNSET
     """Consul 1.9 and later always send this field, and our agents never do."""
+    with_peers: bool | UnsetType = UNSET
+    """Also returns the sources in cluster peers, which Consul 1.8 would take for local services."""
 
 
 class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from proconsul.domain.catalog.types import PeerMeta
-from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, GatewayId, SpiffeServiceId
 
 SIDECAR_SUFFIX = "-sidecar-proxy"
 """The exporter's mesh gateways appear to a peer as the sidecars of each service, under this suffix."""
@@ -28,7 +28,7 @@ def service_identity(service: str, datacenter: str, trust_domain: str) -> str:
 
 def gateway_identity(datacenter: str, trust_domain: str) -> str:
     """Returns the SPIFFE ID of the mesh gateways, which terminate TLS for exported HTTP services."""
-    return f"spiffe://{trust_domain}/gateway/mesh/dc/{datacenter}"
+    return GatewayId(trust_domain, datacenter).uri
 
 
 def claimed_domain(meta: PeerMeta) -> str:

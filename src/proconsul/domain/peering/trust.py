@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable
 from proconsul.domain.peering.types import TrustBundle
 
 _TRUST_DOMAIN = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63}){0,7}")
+_PARTITION = re.compile(r"[A-Za-z0-9_-]{0,64}")
 
 
 def bundle_problem(
@@ -21,17 +22,19 @@ def bundle_problem(
     """Returns why a bundle cannot be trusted beside the `earlier` ones of other peers, or "".
 
     The datacenters of a federation share a domain, and each can be our peer. The first bundle decides the
-    domain's roots. A later one is trusted only if it has all of these roots too.
+    domain's roots. A later one needs only one of them, since datacenters learn of a new root one by one.
     """
     domain = bundle.trust_domain
     if not _TRUST_DOMAIN.fullmatch(domain):
         return "its trust domain is not a valid name"
     if domain in own_domains:
         return f"it claims our own trust domain {domain}"
+    if not _PARTITION.fullmatch(bundle.exported_partition):
+        return "its partition is not a valid name"
     if not bundle.root_pems:
         return "it has no root certificate"
     owner = next((other for other in earlier if other.trust_domain == domain), None)
-    if owner is not None and not _roots(owner) <= _roots(bundle):
+    if owner is not None and _roots(owner).isdisjoint(_roots(bundle)):
         return f"it claims the trust domain of the peer {owner.peer_name}, with other roots"
     return ""
 

@@ -62,7 +62,7 @@ def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
     def render(out: ixn.IndexedIntentions) -> Response:
         return api.json(req, Rows(out.intentions or [], view), api.meta(out), cache=True)
 
-    request = DCSpecificRequest(**query_options(req, api.config))
+    request = DCSpecificRequest(legacy=False, **query_options(req, api.config))
     return api.query(methods.INTENTION_LIST, request, render)
 
 
@@ -127,15 +127,17 @@ async def exact(api: HttpApi, req: ApiRequest) -> Response:
 
     Clients since Consul 1.9 identify an intention this way. Servers of Consul 1.8 need its ID.
     """
-    sides = []
+    sides, peer = [], ""
     for side in ("source", "destination"):
         if not (name := req.first(side)):
             raise refused(f"required query parameter '{side}' not set")
+        if side == "source" and req.request.method == "GET" and name.startswith("peer:"):
+            peer, _, name = name.removeprefix("peer:").partition("/")
         sides.append(_match_entry(side, name))
     source, to = sides
     if req.request.method == "PUT":
         return await _upsert(api, req, source, to)
-    found = await _find(api, req, source, to)
+    found = await _find(api, req, source, to, peer)
     if req.request.method == "DELETE":
         if found is not None:
             await _apply(
@@ -179,7 +181,11 @@ def _names(row: ixn.Intention) -> ixn.Intention:
 
 
 async def _find(
-    api: HttpApi, req: ApiRequest, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
+    api: HttpApi,
+    req: ApiRequest,
+    source: m.IntentionMatchEntry,
+    to: m.IntentionMatchEntry,
+    peer: str = "",
 ) -> ixn.Intention | None:
     """Returns the intention between exactly these two services, or None.
 
@@ -190,7 +196,7 @@ async def _find(
         primary = api.config.identity.primary_datacenter or api.config.datacenter
         options |= {"datacenter": primary, "require_consistent": True, "allow_stale": False}
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
-    request = m.IntentionQueryRequest(match=query, **options)
+    request = m.IntentionQueryRequest(match=query, with_peers=True, **options)
     out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     wanted = (source.namespace, source.name, to.namespace, to.name)
     for row in (out.matches or [None])[0] or ():
@@ -200,7 +206,7 @@ async def _find(
             row.destination_namespace,
             row.destination_name,
         )
-        if names == wanted and not row.is_foreign:
+        if names == wanted and (row.source_peer or "") == peer and not row.names_partition:
             return row
     return None
 
@@ -217,7 +223,9 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
     entries = [_match_entry("name", name) for name in names]
-    request = m.IntentionQueryRequest(match=m.IntentionQueryMatch(by[0], entries), **options)
+    request = m.IntentionQueryRequest(
+        match=m.IntentionQueryMatch(by[0], entries), with_peers=True, **options
+    )
 
     def render(out: ixn.IndexedIntentionMatches) -> Response:
         matches = out.matches or []
@@ -272,6 +280,8 @@ async def _is_denied_here(
 def _match_entry(parameter: str, text: str) -> m.IntentionMatchEntry:
     """Parses `name` or `namespace/name`."""
     first, slash, rest = text.partition("/")
+    if slash and first.startswith("peer:"):
+        raise refused(f"{parameter} {go_quote(text)} is invalid: cannot specify a peer here")
     if "/" in rest:
         raise HttpError(
             500, f"{parameter} {go_quote(text)} is invalid: input can contain at most one '/'"

@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from proconsul.acl.filtering import require
 from proconsul.domain import options as o
+from proconsul.domain.acl.gateways import require_gateway_certificate
 from proconsul.domain.enrolment.auto_config import introduced_node
 from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
+from proconsul.domain.mesh.ca.spiffe import AgentId, GatewayId, SpiffeServiceId
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import hand_over_forever
@@ -93,6 +94,10 @@ class ConnectCa:
             authorizer.for_certificates().require("service:write", identity.service)
         elif isinstance(identity, AgentId):
             authorizer.require("node:write", identity.agent)
+        elif isinstance(identity, GatewayId):
+            require_gateway_certificate(
+                authorizer, has_managed_ca=self._context.config.agent_ca.enabled
+            )
         elif self._context.config.acl.enabled:  # Consul accepts any token with `acl:write`
             of_servers = self._context.store.metadata.row(SERVER_TOKEN).value
             shown = request.token.encode(errors="replace")

@@ -337,7 +337,8 @@ class LeafManager:
             window = entry.rotation_at + entry.refusals * SPREAD_S
             entry.retry_at = max(window, now) + self._rng.uniform(0, SPREAD_S)
             return
-        name = entry.request.service or entry.request.agent or "this server"
+        kind = "the mesh gateway" if entry.request.is_gateway else "this server"
+        name = entry.request.service or entry.request.agent or kind
         level = logging.DEBUG if entry.failures else logging.WARNING
         log.log(level, "leaf certificate of %s cannot be renewed, will retry: %s", name, error)
         self._back_off(entry)

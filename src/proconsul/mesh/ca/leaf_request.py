@@ -12,6 +12,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.ca.spiffe import (
     DEFAULT_NAMESPACE,
     AgentId,
+    GatewayId,
     LeafId,
     ServerId,
     SpiffeServiceId,
@@ -24,7 +25,7 @@ LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
 
 @dataclass(frozen=True, slots=True)
 class LeafRequest:
-    """`service`, `agent` or `is_server` is set. Requests with different tokens are different requests."""
+    """`service`, `agent` or one of the flags is set. Requests with different tokens are different."""
 
     datacenter: str
     service: str = ""
@@ -33,11 +34,14 @@ class LeafRequest:
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
     token: str = field(default="", repr=False)
     is_server: bool = False
+    is_gateway: bool = False
 
     def identity(self, trust_domain: str) -> LeafId:
         """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""
         if self.is_server:
             return ServerId(trust_domain, self.datacenter)
+        if self.is_gateway:
+            return GatewayId(trust_domain, self.datacenter)
         if self.service:
             return SpiffeServiceId(trust_domain, DEFAULT_NAMESPACE, self.datacenter, self.service)
         if self.agent:

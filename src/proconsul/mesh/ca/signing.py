@@ -15,6 +15,7 @@ from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import (
     NAMES_MAX,
     AgentId,
+    GatewayId,
     LeafId,
     ServerId,
     SpiffeServiceId,
@@ -64,7 +65,7 @@ class LeafSigner:
                 f"SPIFFE ID in CSR from a different datacenter: {found.datacenter}, "
                 f"we are {self._datacenter}"
             )
-        if isinstance(found, ServerId):  # `sign` adds its only name
+        if isinstance(found, ServerId | GatewayId):  # `sign` adds the only name of a server
             return found, replace(names, dns=(), addresses=())
         if names.others:
             raise CaError("CSR asks for names that are no URIs, DNS names or IP addresses")

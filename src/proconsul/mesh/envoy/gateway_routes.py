@@ -110,15 +110,17 @@ def route_listeners(
     routes: Sequence[GatewayRoute],
     local_names: str,
     banner: tuple[str, str] | None,
+    exported: tuple[Sequence[bytes], Sequence[str]],
 ) -> Part:
     """All local services share one chain, so that the listener stays as it is when they come and go.
 
     It leads to the cluster that has the server name. Unlike in Consul, it takes only names of services, so
-    that a client cannot reach the gateway's other clusters, such as its agent.
+    that a client cannot reach the gateway's other clusters, such as its agent. `exported` has the chains
+    for calls from peers, and their server names.
     """
     by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
-    chains = [_chain("services", [local_names], by_name, proxy)]
+    chains = [_chain("services", [local_names], by_name, proxy), *exported[0]]
     for route in routes:
         chains.append(_chain(route.cluster, route.server_names, _forward(route, route.cluster)))
         if route.for_servers and route.check_name:
@@ -127,7 +129,7 @@ def route_listeners(
         chains.append(relays.transit_chain())
     # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
     # prefers this chain if the client offers any of its protocols.
-    names = [local_names, *(name for route in routes for name in route.server_names)]
+    names = [local_names, *exported[1], *(name for route in routes for name in route.server_names)]
     refusal = listeners.network_filter("direct_response", direct_response_pb2.Config())
     chains.append(_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
     if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:

@@ -8,18 +8,24 @@ docs/adr/0013 has the alternatives.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+)
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
 from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
+from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy import forwarding, tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.balancing import balance_route
 from proconsul.mesh.envoy.clusters import duration
@@ -33,6 +39,7 @@ from proconsul.mesh.envoy.resources import (
     ResourceTooLargeError,
     XdsResource,
     digest_of,
+    edit_configs,
     encode,
     pack,
 )
@@ -61,6 +68,15 @@ class Inbound(Struct, frozen=True):
     balancer: LoadBalancer | None = None
     rewrites_host: bool = False
     """True if the header `Host` becomes the name of the endpoint, in clusters that Envoy resolves by DNS."""
+    peer: str = ""
+    """The cluster peer whose roots verify the callers, instead of ours."""
+    variant: str = ""
+    """Tells apart the filter chains and routes of several inbounds with one cluster."""
+
+    @property
+    def key(self) -> str:
+        """The name of the routes, and the prefix for the names of the filter chains."""
+        return f"{self.cluster}~{self.variant}" if self.variant else self.cluster
 
 
 class _Guard(Struct, frozen=True):
@@ -85,10 +101,10 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
     """
     for provider in inbound.access.providers:
         assembly.add(f"the jwt-provider {provider.name}", keys_cluster, provider)
-    if chains := _add_chains(assembly, f"the access to {inbound.cluster}", inbound):
+    if chains := _add_chains(assembly, f"the access to {inbound.key}", inbound):
         return chains
     closed = replace(inbound, access=ServiceAccess({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
-    return _add_chains(assembly, f"the denial for {inbound.cluster}", closed)
+    return _add_chains(assembly, f"the denial for {inbound.key}", closed)
 
 
 def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
@@ -129,6 +145,8 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     # A denied HTTP caller gets 403, which says more than a closed connection.
     filters = () if is_http else (encode(_rbac_filter(allowed)),)
     guards = [_Guard((), digest, filters, encode(caller_check(access, is_http=is_http)))]
+    if access.gateway_datacenter:
+        return encode(allowed), [*guards, *_gateway_guards(access)]
     for hint, names in _sources_by_hint(access).items():
         own = replace(access, sources={name: access.sources[name] for name in names}, others=False)
         digest = digest_of(encode(rules(own)), _DIGEST_BYTES)
@@ -136,6 +154,21 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
         check = caller_check(own, is_http=is_http)
         guards.append(_Guard((hint,), digest, (encode(only_these),), encode(check)))
     return encode(allowed), guards
+
+
+def _gateway_guards(access: ServiceAccess) -> Iterator[_Guard]:
+    """Yields a chain for each peer's requests, which only that peer's intentions replace."""
+    gateways = StringMatcher(
+        safe_regex={"regex": forwarding.gateway_pattern(access.gateway_datacenter)}
+    )
+    check = encode(tls.validation([gateways]))
+    for peer, own in sorted(access.peers.items()):
+        yield _Guard(
+            (forwarding.gateway_hint(peer),),
+            digest_of(encode(rules(own)), _DIGEST_BYTES),
+            (),
+            check,
+        )
 
 
 def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
@@ -155,13 +188,7 @@ def _chains(
         raise ResourceTooLargeError
     if inbound.protocol in HTTP_PROTOCOLS:
         routes = [_guarded_routes(inbound, allowed)]
-        proxy = http_filter(
-            inbound.name,
-            inbound.protocol,
-            inbound.cluster,
-            is_guarded=True,
-            providers=inbound.access.providers,
-        )
+        proxy = _guarded_filter(inbound)
     else:
         routes = []
         proxy = tcp_filter(
@@ -178,16 +205,34 @@ def _chains(
     return chains, routes
 
 
+def _guarded_filter(inbound: Inbound) -> Filter:
+    access = inbound.access
+    proxy = http_filter(
+        inbound.name, inbound.protocol, inbound.key, is_guarded=True, providers=access.providers
+    )
+    for manager in edit_configs([proxy] if inbound.variant else [], HttpConnectionManager):
+        if inbound.peer:  # the application gets no names that a peer's CA has chosen freely
+            details = manager.set_current_client_cert_details
+            details.subject.value = details.dns = details.uri = False
+        else:
+            forwarding.set_early(
+                manager, forwarding.RECEIVED_CERT, f"%REQ({forwarding.CLIENT_CERT})%"
+            )
+    return proxy
+
+
 def _chain(inbound: Inbound, guard: _Guard, proxy: Filter) -> bytes:
     callers = CertificateValidationContext.FromString(guard.validation)
     chain = listener_components_pb2.FilterChain(
-        name="~".join((inbound.cluster, *guard.hints, guard.digest)),
+        name="~".join((inbound.key, *guard.hints, guard.digest)),
         filter_chain_match={
             "server_names": inbound.server_names,
             "application_protocols": guard.hints,
         },
         transport_socket_connect_timeout=duration(10),
-        transport_socket=tls.accepting(inbound.service, inbound.protocol, callers=callers),
+        transport_socket=tls.accepting(
+            inbound.service, inbound.protocol, callers=callers, peer=inbound.peer
+        ),
         filters=[*map(Filter.FromString, guard.filters), proxy],
     )
     return encode(chain)
@@ -201,6 +246,8 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     balance_route(action, inbound.balancer)
     if inbound.rewrites_host:
         action.auto_host_rewrite.value = True
+    if datacenter := inbound.access.gateway_datacenter:
+        forwarding.pass_on(host, datacenter)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
-    return routes_resource(inbound.cluster, [host])
+    return routes_resource(inbound.key, [host])

@@ -24,6 +24,7 @@ from proconsul.mesh.envoy import clusters
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.exported import Exports, add_exports
 from proconsul.mesh.envoy.gateway_routes import (
     GatewayRoute,
     checked_priority,
@@ -105,6 +106,7 @@ class MeshGatewaySnapshot:
     banner: Banner | None = None
     limits: Mapping[str, int] | None = None
     """The circuit breakers for calls of services. They do not apply to traffic between servers."""
+    exports: Exports | None = None
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -117,15 +119,24 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
             assembly.add(
                 route.cluster, route_clusters, route, snapshot.is_dns_logical, snapshot.limits
             )
-    settings = replace(snapshot, binds=(), datacenters=(), servers=(), services=(), banner=None)
+    settings = replace(
+        snapshot, binds=(), datacenters=(), servers=(), services=(), banner=None, exports=None
+    )
     for shard, services in groupby(snapshot.services, attrgetter("shard")):
         assembly.share_group(f"the shard {shard}", shard, _add_services, list(services), settings)
     local_names = service_sni("*", snapshot.datacenter, snapshot.trust_domain)
     name = server_sni(snapshot.datacenter, snapshot.domain, BANNER_NODE)
     is_free = name not in routes and is_valid_sni(name)
     banner = (name, snapshot.banner.value) if snapshot.banner and is_free else None
+    exported = add_exports(assembly, snapshot.exports)
     assembly.add(
-        "the listener", route_listeners, snapshot.binds, [*routes.values()], local_names, banner
+        "the listener",
+        route_listeners,
+        snapshot.binds,
+        [*routes.values()],
+        local_names,
+        banner,
+        exported,
     )
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
         assembly.add(

@@ -3,16 +3,20 @@
 For each source, the intention with the highest precedence decides. If it has permissions, the first one that
 matches a request decides, and otherwise the default policy. This is the meaning that intentions have in
 Consul since 1.9. `inbound` decides where the rules are placed.
+
+Our own cluster and each peer have separate intentions, and `*` stands for the services of one of them. The
+rules for a peer name its trust domain. For our own services, `tls.callers_secret` checks the domain.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from envoy.config.rbac.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -22,10 +26,13 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.intentions.types import ALLOW, WILDCARD, Intention
 from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, grant_of
+from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.jwt import token_condition
 from proconsul.mesh.envoy.paths import path_conditions
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError, within_limit
 from proconsul.mesh.envoy.routes import header_matcher, method_matcher, string_matcher
+from proconsul.mesh.envoy.tls import PeerTrust
+from proconsul.util.gocase import go_lower
 
 DENIED_NAME_MAX = 256
 """Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
@@ -34,6 +41,8 @@ _PATTERN_CHARS = len("(?:[^/?#][^/?#]*)?|")
 """What a pattern adds to the prefix of a name."""
 _END = " "
 """Marks the end of a name. A SPIFFE ID has no spaces."""
+_NOBODY = r"[^\s\S]"
+"""Matches no name. A peer's CA could sign any fixed one."""
 
 
 class ServiceAccess(Struct, frozen=True):
@@ -46,13 +55,29 @@ class ServiceAccess(Struct, frozen=True):
     """No service of these datacenters may call."""
     providers: tuple[JWTProviderConfigEntry, ...] = ()
     """The issuers of the tokens that the grants require."""
+    peers: Mapping[str, ServiceAccess] = {}
+    """The access for the services of cluster peers, by the peer's name in lower case."""
+    other_peers: bool = False
+    """The grant for a peer that no intention names, if the service is exported to it."""
+    origin: str = ""
+    """If the sources belong to a peer: how their SPIFFE IDs begin."""
+    gateway_datacenter: str = ""
+    """If it is set, the mesh gateways of this datacenter may forward the requests of `peers`."""
+
+    def of_peer(self, peer: PeerTrust) -> ServiceAccess:
+        """Returns the access for the services of a peer."""
+        access = self.peers.get(peer.name) or ServiceAccess({}, self.other_peers)
+        return replace(access, origin=peer.origin)
 
     def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
         others = self.others is True
         exceptions = (name for name, grant in self.sources.items() if (grant is True) != others)
         return ServiceAccess(
-            dict.fromkeys(exceptions, not others), others, self.removed_datacenters
+            dict.fromkeys(exceptions, not others),
+            others,
+            self.removed_datacenters,
+            origin=self.origin,
         )
 
 
@@ -63,11 +88,24 @@ def access_of(
     providers: Iterable[JWTProviderConfigEntry] = (),
 ) -> ServiceAccess:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
-    grants: dict[str, Grant] = {}
     usable = {entry.name: entry for entry in providers if entry.json_web_key_set}
+    by_peer: dict[str, list[Intention]] = {"": []}
     for intention in intentions:
-        if intention.is_foreign or intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
-            continue
+        is_known = intention.source_namespace in {DEFAULT_NAMESPACE, WILDCARD}
+        if is_known and not intention.names_partition:
+            by_peer.setdefault(go_lower(intention.source_peer or ""), []).append(intention)
+    peers = {peer: _of_cluster(rows, default_allows, usable) for peer, rows in by_peer.items()}
+    local = peers.pop("")
+    return replace(local, peers=peers, other_peers=default_allows)
+
+
+def _of_cluster(
+    intentions: Sequence[Intention],
+    default_allows: bool,
+    usable: Mapping[str, JWTProviderConfigEntry],
+) -> ServiceAccess:
+    grants: dict[str, Grant] = {}
+    for intention in intentions:
         grant = grant_of(intention, default_allows=default_allows, providers=usable)
         grants.setdefault(intention.source_name, grant)
         if intention.source_name == WILDCARD:
@@ -86,17 +124,42 @@ def rules(access: ServiceAccess) -> RBAC:
 
 
 def _policies(access: ServiceAccess) -> Iterator[RBAC.PoliciesEntry]:
-    """Yields a named policy for each source that may call, and one for all others."""
     # Agents have certificates from the same authority, and must not pass for services.
     is_service = _principal(regex=f"{_before_name(access)}[^/?#]+")
+    yield from _by_source("", access, [is_service], lambda name: _principal(suffix=_suffix(name)))
+    for peer, own in access.peers.items() if access.gateway_datacenter else ():
+        yield from _forwarded(peer, own, access.gateway_datacenter)
+
+
+def _forwarded(peer: str, access: ServiceAccess, datacenter: str) -> Iterator[RBAC.PoliciesEntry]:
+    """Yields the policies for the requests that our gateways forward for a peer."""
+    before_name = f"{re.escape(access.origin)}/ns/default/dc/{forwarding.SEGMENT}/svc/"
+
+    def caller(name: str) -> Principal:
+        return Principal(header=forwarding.describes(forwarding.RECEIVED_CERT, before_name + name))
+
+    named = Principal(header=header_matcher(forwarding.PEER_NAME, string_matcher(exact=peer)))
+    by_consul = Principal(not_id={"header": header_matcher(forwarding.PEER_NAME, None)})
+    is_service = [
+        _principal(regex=forwarding.gateway_pattern(datacenter)),
+        Principal(or_ids={"ids": [named, by_consul]}),
+        caller(forwarding.SEGMENT),
+    ]
+    return _by_source(f"{peer}:", access, is_service, lambda name: caller(re.escape(_in_uri(name))))
+
+
+def _by_source(
+    prefix: str,
+    access: ServiceAccess,
+    is_service: list[Principal],
+    has_name: Callable[[str], Principal],
+) -> Iterator[RBAC.PoliciesEntry]:
+    """Yields a named policy for each source that may call, and one for all others."""
     for name, grant in access.sources.items():
-        suffix = _suffix(name)
-        yield from _allow(suffix, [_principal(suffix=suffix), is_service], grant)
+        yield from _allow(prefix + _suffix(name), [has_name(name), *is_service], grant)
     if access.others:
-        unnamed = (
-            Principal(not_id=_principal(suffix=_suffix(name))) for name in sorted(access.sources)
-        )
-        yield from _allow("others", [is_service, *unnamed], access.others)
+        unnamed = (Principal(not_id=has_name(name)) for name in sorted(access.sources))
+        yield from _allow(f"{prefix}others", [*is_service, *unnamed], access.others)
 
 
 def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
@@ -105,11 +168,11 @@ def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
     names = [_in_uri(name) for name in sorted(access.sources)]
     if access.others:
         patterns = _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
-    elif names and access.removed_datacenters:
+    elif names and (access.removed_datacenters or access.origin):
         patterns = [re.escape(name) for name in names]
     else:
         suffixes = [StringMatcher(suffix=f"/svc/{name}") for name in names]
-        return suffixes or [StringMatcher(exact="nobody")]
+        return suffixes or [StringMatcher(safe_regex={"regex": _NOBODY})]
     matchers, before_name = [], _before_name(access)
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
@@ -121,7 +184,7 @@ def _before_name(access: ServiceAccess) -> str:
     """Returns a regular expression for the SPIFFE IDs of the remaining datacenters, up to the name."""
     removed = list(access.removed_datacenters)
     datacenter = f"(?:{'|'.join(_all_except(removed))})" if removed else "[^/]+"
-    return f"spiffe://[^/]+/ns/default/dc/{datacenter}/svc/"
+    return f"{re.escape(access.origin) or 'spiffe://[^/]+'}/ns/default/dc/{datacenter}/svc/"
 
 
 def _all_except(names: list[str]) -> list[str]:

@@ -28,7 +28,7 @@ from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route
-from proconsul.mesh.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
+from proconsul.mesh.envoy.inbound import Inbound, caller_check, connection_guard
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.listeners import (
     Bind,
@@ -38,6 +38,7 @@ from proconsul.mesh.envoy.listeners import (
     upstream_tcp_filter,
 )
 from proconsul.mesh.envoy.names import target_cluster, upstream_statistics
+from proconsul.mesh.envoy.peer_callers import add_local, add_peer
 from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
@@ -76,6 +77,9 @@ class SidecarSnapshot(Struct, frozen=True):
     """Both are set in transparent mode."""
     has_ipv6: bool = False
     """True if an application on the loopback may listen on ::1."""
+    peers: tuple[tls.PeerTrust, ...] = ()
+    """The cluster peers to which the service is exported."""
+    datacenter: str = ""
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -94,13 +98,16 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
     )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
+    assembly.add("the callers", tls.callers_secret, snapshot.trust)
     application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
     assembly.add(LOCAL_APP, _application, *application, protocol, config)
     if settings.text("envoy_public_listener_json"):
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
         if snapshot.interception and snapshot.interception.is_permissive:
             assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")
-    elif chains := add_inbound(assembly, inbound):
+        if snapshot.peers:
+            assembly.leave_out("access for peers", "remove envoy_public_listener_json to allow it")
+    elif chains := _add_callers(assembly, inbound, snapshot):
         is_balanced = _is_balanced(assembly, config, "balance_inbound_connections")
         limit = settings.number("max_inbound_connections")
         assembly.add(
@@ -125,6 +132,16 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         part = f"exposed port {path.listener_port}"
         assembly.add(part, _exposed, path, *hosts, snapshot.has_ipv6, _connect_timeout_s(settings))
     return assembly.finish()
+
+
+def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot) -> list[bytes]:
+    """Envoy counts connections for each filter chain, so with a limit each cluster has only its first."""
+    groups = [add_local(assembly, inbound, snapshot.peers, snapshot.datacenter)]
+    groups += (
+        add_peer(assembly, inbound, peer, snapshot.trust.domains, "*") for peer in snapshot.peers
+    )
+    count = 1 if Settings(snapshot.config).number("max_inbound_connections") else None
+    return [chain for chains in groups for chain in chains[:count]]
 
 
 def _is_balanced(assembly: Assembly, config: Mapping[str, Any] | None, key: str) -> bool:
@@ -208,8 +225,7 @@ def _public_listener(
     is_balanced: bool,
     interception: Interception | None,
 ) -> Part:
-    """Envoy counts connections for each filter chain, so with a limit all callers share the first."""
-    listener = inspecting_listener(bind, chains[:1] if connections_max else chains)
+    listener = inspecting_listener(bind, chains)
     if interception and 0 < interception.port < 65536 and interception.port != bind.port:
         intercept(listener, interception, LOCAL_APP)
     if connections_max:

@@ -6,20 +6,22 @@ intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xd
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from itertools import product
 
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
+from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
-from proconsul.mesh.envoy.inbound import Inbound, add_inbound
+from proconsul.mesh.envoy.inbound import Inbound
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.mesh.envoy.names import SHADOWED, is_valid_sni, service_sni, service_statistics
+from proconsul.mesh.envoy.peer_callers import add_local, add_peer
 from proconsul.mesh.envoy.rbac import ServiceAccess
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceSet, ResourceTooLargeError
 
@@ -37,6 +39,10 @@ class ExternalService:
     connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
     balancer: LoadBalancer | None = None
     rewrites_host: bool = False
+    peers: tuple[tls.PeerTrust, ...] = ()
+    """The cluster peers to which the service is exported."""
+    exported_as: Mapping[str, str] = field(default_factory=dict)
+    """The names by which peers may call it over TCP, each with its subset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +62,8 @@ def terminating_gateway_resources(
 ) -> ResourceSet:
     """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
     inbounds: dict[str, Inbound] = {}
-    domains = sorted({snapshot.trust.domain, *snapshot.trust.other_domains})
+    assembly.add("the callers", tls.callers_secret, snapshot.trust)
+    domains = sorted(snapshot.trust.domains)
     # Shorter names come first, so that the subset `v1` of `db` is before the service `v1.db`.
     for service in sorted(snapshot.services, key=lambda service: service.leaf.service.count(".")):
         name = service.leaf.service
@@ -80,7 +87,7 @@ def terminating_gateway_resources(
                 balancer=service.balancer,
                 rewrites_host=service.rewrites_host,
             )
-    chains = _add_inbounds(assembly, inbounds.values())
+    chains = _fit(assembly, _add_inbounds(assembly, inbounds, snapshot))
     assembly.add("the listener", _listeners, snapshot.binds, chains)
     return assembly.finish()
 
@@ -89,15 +96,32 @@ def _listeners(binds: Iterable[Bind], chains: list[bytes]) -> Part:
     yield from map(with_keyless_fallback, gateway_listeners(binds, "terminating_gateway", chains))
 
 
-def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> list[bytes]:
+def _add_inbounds(
+    assembly: Assembly, inbounds: Mapping[str, Inbound], snapshot: TerminatingGatewaySnapshot
+) -> Iterator[tuple[str, list[bytes]]]:
+    """Yields the filter chains for each server name, with their service."""
+    here, domains = snapshot.datacenter, snapshot.trust.domains
+    services = {service.leaf.service: service for service in snapshot.services}
+    for inbound in inbounds.values():
+        yield inbound.service, add_local(assembly, inbound, services[inbound.service].peers, here)
+    exported = {name: row for row in snapshot.services for name in row.exported_as}
+    for name, service in sorted(exported.items()):
+        own, subset = service.leaf.service, service.exported_as[name]
+        target = inbounds.get(service_sni(own, here, domains[0], subset=subset))
+        for peer in service.peers:
+            is_valid = is_valid_sni(exported_sni(name, peer.name, domains[0]))
+            if target and target.service == own and is_valid:
+                yield own, add_peer(assembly, target, peer, domains, name)
+
+
+def _fit(assembly: Assembly, groups: Iterable[tuple[str, list[bytes]]]) -> list[bytes]:
     """Returns the filter chains. If they are too large, the chains for single callers are dropped first."""
     every: dict[str, list[bytes]] = {}
     needed: dict[str, list[bytes]] = {}
     size = 0
-    for inbound in inbounds:
-        chains = add_inbound(assembly, inbound)
-        every.setdefault(inbound.service, []).extend(chains)
-        needed.setdefault(inbound.service, []).extend(chains[:1])
+    for service, chains in groups:
+        every.setdefault(service, []).extend(chains)
+        needed.setdefault(service, []).extend(chains[:1])
         size += sum(map(len, chains))
     if size <= RESOURCE_BYTES_MAX:
         return assembly.fit(every)

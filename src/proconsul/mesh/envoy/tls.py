@@ -14,6 +14,9 @@ from envoy.config.core.v3.base_pb2 import DataSource, TransportSocket
 from envoy.config.core.v3.config_source_pb2 import V3
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
+from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 import (
+    SPIFFECertValidatorConfig,
+)
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
@@ -22,10 +25,12 @@ from proconsul.domain.mesh.config_entries.tls_options import CIPHER_SUITES, TLS_
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
+from proconsul.pki.certificates import is_anchored
 from proconsul.util.address import is_ip
 
 TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
+CALLERS_SECRET = "callers"
 _SOCKET = "envoy.transport_sockets.tls"
 
 
@@ -37,6 +42,27 @@ class Trust:
     roots_pem: str
     other_domains: tuple[str, ...] = ()
     """The trust domains of further roots. Peers use them while the datacenter moves to another mesh."""
+
+    @property
+    def domains(self) -> tuple[str, ...]:
+        """All our trust domains, with the current one first."""
+        return tuple(dict.fromkeys((self.domain, *self.other_domains)))
+
+
+@dataclass(frozen=True, slots=True)
+class PeerTrust:
+    """A cluster peer whose trust bundle has passed `domain.peering.trust`."""
+
+    name: str
+    domain: str
+    roots_pem: str
+    partition: str = ""
+
+    @property
+    def origin(self) -> str:
+        """How the SPIFFE IDs of its services begin. Only Consul Enterprise has other partitions."""
+        partition = "" if self.partition in {"", "default"} else f"/ap/{self.partition}"
+        return f"spiffe://{self.domain}{partition}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +85,46 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield XdsResource.of(own.name, own)
 
 
+def callers_secret(trust: Trust) -> Part:
+    """Yields the secret that verifies the callers of our own mesh.
+
+    It accepts only our trust domains, since another cluster's CA may have the same root. The domains are
+    here and not in the rules, where a change would close connections. Envoy's SPIFFE validator needs a
+    self-signed root. Without one the mesh's CA is the anchor, and it signs no other domain.
+    """
+    secret = secret_pb2.Secret(name=CALLERS_SECRET)
+    roots = DataSource(inline_string=trust.roots_pem)
+    if is_anchored(trust.roots_pem):
+        config = SPIFFECertValidatorConfig(
+            trust_domains=[{"name": domain, "trust_bundle": roots} for domain in trust.domains]
+        )
+        validator = secret.validation_context.custom_validator_config
+        validator.name = "envoy.tls.cert_validator.spiffe"
+        validator.typed_config.CopyFrom(pack(config))
+    else:
+        secret.validation_context.trusted_ca.CopyFrom(roots)
+    yield XdsResource.of(secret.name, secret)
+
+
+def peer_secret(peer: PeerTrust) -> Part:
+    """Yields the secret that verifies the callers of one peer. A bad one affects only that peer."""
+    secret = secret_pb2.Secret(name=_callers_secret(peer.name))
+    secret.validation_context.trusted_ca.inline_string = peer.roots_pem
+    yield XdsResource.of(secret.name, secret)
+
+
 def accepting(
-    service: str, protocol: str, *, callers: CertificateValidationContext
+    service: str, protocol: str, *, callers: CertificateValidationContext, peer: str = ""
 ) -> TransportSocket:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
-    `callers` is the `validation` of their certificates. Native gRPC clients insist on the ALPN name `h2`.
+    It trusts the roots of the cluster `peer`, or ours. `callers` is the `validation` of the certificates.
+    Native gRPC clients insist on the ALPN name `h2`.
     `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol.
     """
     context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
     alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()
-    return _socket(context, _common(service, alpn), callers)
+    return _socket(context, _common(service, alpn), callers, _callers_secret(peer))
 
 
 def accepting_external(
@@ -156,7 +211,7 @@ def validation(identities: Iterable[StringMatcher]) -> CertificateValidationCont
 def is_mutual(context: TlsContext) -> bool:
     """Returns True if the TLS context of a listener or a cluster has other proxies as its peers."""
     peers = context.common_tls_context.combined_validation_context
-    return peers.validation_context_sds_secret_config.name == ROOTS_SECRET
+    return peers.HasField("validation_context_sds_secret_config")
 
 
 def restrict(context: TlsContext, options: TlsOptions) -> None:
@@ -183,15 +238,22 @@ def _leaf_secret(service: str) -> str:
     return f"leaf:{service}"
 
 
+def _callers_secret(peer: str) -> str:
+    return f"{CALLERS_SECRET}:{peer}" if peer else CALLERS_SECRET
+
+
 def _sds(name: str) -> secret_pb2.SdsSecretConfig:
     return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
 
 
 def _socket(
-    context: TlsContext, common: tls_pb2.CommonTlsContext, peers: CertificateValidationContext
+    context: TlsContext,
+    common: tls_pb2.CommonTlsContext,
+    peers: CertificateValidationContext,
+    roots: str = ROOTS_SECRET,
 ) -> TransportSocket:
     context.common_tls_context.CopyFrom(common)
     combined = context.common_tls_context.combined_validation_context
     combined.default_validation_context.CopyFrom(peers)
-    combined.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    combined.validation_context_sds_secret_config.CopyFrom(_sds(roots))
     return TransportSocket(name=_SOCKET, typed_config=pack(context))

@@ -205,7 +205,8 @@ def intercept(listener: Listener, wanted: Interception, application: str) -> Non
         direct.CopyFrom(chain)
         direct.name += "~direct"
         direct.filter_chain_match.destination_port.value = wanted.port
-        direct.filter_chain_match.server_names.append("*.consul")
+        if not direct.filter_chain_match.server_names:  # the chains of peers have their own
+            direct.filter_chain_match.server_names.append("*.consul")
     listener.filter_chains.add(
         filter_chain_match={"destination_port": {"value": wanted.port}},
         filters=[tcp_filter("permissive_public_listener", application, 1)],

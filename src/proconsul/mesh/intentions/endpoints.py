@@ -228,8 +228,10 @@ class Intentions:
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:
             index, found, watch = yield from self._context.store.intentions.all()
+            # Consul 1.8 does not send `legacy`, and would take a peer's service for the local one.
+            known = [row for row in found.all if request.legacy is not UNSET or not row.source_peer]
             shown = yield from acl.rows(
-                found.all, lambda intention: ixn.can_read(intention, authorizer)
+                known, lambda intention: ixn.can_read(intention, authorizer)
             )
             response = ixn.IndexedIntentions(intentions=(yield from wanted.select(shown)))
             # A server of Consul that forwards our secondary's request drops `stored_intentions` and adds
@@ -281,9 +283,8 @@ class Intentions:
                 watches.append(of_name)
                 if request.exact is None:
                     matching = list(map(_for_consul, matching))
-                    if match.type == ixn.MATCH_DESTINATION:
-                        # The proxy may have got the roots of a peer from a server of Consul.
-                        matching += store.intentions.peer_denials(entry.name)
+                elif not request.with_peers:
+                    matching = [row for row in matching if not row.source_peer]
                 matches.append(matching or None)
                 count += len(matches[-1] or ())
                 yield

@@ -44,7 +44,7 @@ async def migrate(context: ServerContext) -> None:
     async with context.shared_writes.paused():
         if context.store.tables.intentions_migrated:
             return
-        before = (await run_steps(intentions.all())).value.all
+        before = (await run_steps(intentions.all())).value.by_id.values()
         await _spell_out_protocols(context)
         entries = migrated_entries(context.store.tables)
         while batch := list(islice(entries, _WRITES_IN_FLIGHT_MAX)):

@@ -80,10 +80,7 @@ async def trust(query: ProxyQuery) -> Trust | None:
     """Returns the roots of the mesh, or None while this datacenter has none."""
     response = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
     roots = sorted(f"{root.root_cert.strip()}\n" for root in response.roots or ())
-    clusters = {root.external_trust_domain.partition(".")[0] for root in response.roots or ()}
-    others = tuple(
-        sorted({f"{name}.consul" for name in clusters if name} - {response.trust_domain})
-    )
+    others = tuple(sorted(response.trust_domains - {response.trust_domain}))
     return Trust(response.trust_domain, "".join(roots), others) if response.trust_domain else None
 
 
@@ -102,7 +99,7 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     """
     entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
-    request = mesh_requests.IntentionQueryRequest(match=match)
+    request = mesh_requests.IntentionQueryRequest(match=match, with_peers=True)
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:
         raise ProconsulError("the response has no list of intentions")

@@ -44,6 +44,7 @@ from proconsul.mesh.proxycfg.destinations import (
     is_plain,
 )
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.exported import collect_exports
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.mesh_instances import (
     Group,
@@ -81,6 +82,7 @@ def mesh_gateway_snapshot(
     limits = inputs.get_section("the limits", fetch.upstream_limits, gateway.service)
     if trust is None or servers is None or datacenters is None:
         return None
+    exports = yield from collect_exports(inputs, gateway.service, agent.datacenter, trust, services)
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     return MeshGatewaySnapshot(
         datacenter=agent.datacenter,
@@ -94,6 +96,7 @@ def mesh_gateway_snapshot(
         connect_timeout_s=timeout_s or SERVICE_CONNECT_TIMEOUT_S,
         is_dns_logical=is_dns_logical(gateway),
         limits=limits or None,
+        exports=exports,
     )
 
 

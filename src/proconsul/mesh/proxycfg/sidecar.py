@@ -11,6 +11,7 @@ from proconsul.mesh.envoy.registrations import ANY_ADDRESS
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.sidecar import PUBLIC_LISTENER, SidecarSnapshot
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.callers import calling_peers
 from proconsul.mesh.proxycfg.destinations import leads_to_admin
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -36,6 +37,7 @@ def sidecar_snapshot(
         return None
     leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
     access = inputs.get(fetch.access, service, agent.default_allows)
+    peers = calling_peers(inputs, trust, service) if access else ()
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
     collector, upstreams = Upstreams(inputs, agent.datacenter, trust), []
     for wanted in proxy.upstreams or ():
@@ -76,6 +78,8 @@ def sidecar_snapshot(
         agent_address=agent.address,
         has_ipv6=agent.has_ipv6,
         application_socket=proxy.local_service_socket_path or "",
+        peers=peers,
+        datacenter=agent.datacenter,
     )
 
 

@@ -87,9 +87,12 @@ def _collect(
     proxy: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[tuple[Any, ProxyOptions] | None]:
     """Returns the snapshot and the options of a proxy, or None if something is missing."""
-    # A mesh gateway ends neither TLS nor HTTP.
     mesh = MeshConfigEntry() if proxy.kind == MESH_GATEWAY else inputs.get(fetch.mesh)
     snapshot = yield from KINDS[proxy.kind].snapshot(proxy, agent, inputs)
+    if proxy.kind == MESH_GATEWAY and snapshot and snapshot.exports:
+        # Only exports make it end TLS. The settings for HTTP could remove the caller's identity.
+        entry = inputs.get_section("the TLS settings", fetch.mesh)
+        mesh = MeshConfigEntry(tls=entry.tls if entry else None)
     if snapshot is None or mesh is None:
         return None
     return snapshot, ProxyOptions.of(proxy, mesh)

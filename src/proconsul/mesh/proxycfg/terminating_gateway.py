@@ -19,8 +19,10 @@ from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.terminating_gateway import ExternalService, TerminatingGatewaySnapshot
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.callers import calling_peers
 from proconsul.mesh.proxycfg.destinations import DestinationFilter, destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.exported import names_leading_to
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
@@ -47,6 +49,9 @@ def terminating_gateway_snapshot(
         if link and (
             service := _service(name, link, resolver, timeout_s, agent, inputs, permitted)
         ):
+            if peers := calling_peers(inputs, trust, name):
+                names = names_leading_to(inputs, name, agent.datacenter, resolvers)
+                service = replace(service, peers=peers, exported_as=names)
             services.append(service)
         yield
     return TerminatingGatewaySnapshot(

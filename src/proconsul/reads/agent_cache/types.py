@@ -126,7 +126,7 @@ PREPARED_QUERY = CacheType(
 INTENTION_MATCH = CacheType(
     "intention-match",
     methods.INTENTION_MATCH,
-    ("match",),
+    ("match", "with_peers"),
     allow_stale=False,
     may_read=_may_read_intentions,
 )

@@ -22,6 +22,7 @@ class Certificates:
     def __init__(self) -> None:
         self.ready = asyncio.Event()
         self.trust_domain = ""
+        self.trust_domains = frozenset[str]()
         self.accepting, self.calling = _contexts([])
         self._roots_pem = ""
         self._leaf: Mapping[str, Any] = {}
@@ -29,6 +30,8 @@ class Certificates:
     async def take_roots(self, response: Mapping[str, Any]) -> None:
         """Takes a response of `/v1/agent/connect/ca/roots`."""
         self.trust_domain = response["TrustDomain"]
+        clusters = (root.get("ExternalTrustDomain", "") for root in response["Roots"] or ())
+        self.trust_domains = spiffe.trust_domains(self.trust_domain, clusters)
         self._roots_pem = "\n".join(root["RootCert"] for root in response["Roots"] or ())
         self._renew()
 

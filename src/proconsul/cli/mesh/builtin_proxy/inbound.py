@@ -70,7 +70,10 @@ class InboundListener:
         deadline = asyncio.get_running_loop().time() + config.handshake_timeout_s
         try:
             caller = await server_handshake(stream, self._certificates.accepting, deadline=deadline)
-            await self._forward(config, caller, service_of(caller.peer).service)
+            source = service_of(caller.peer)
+            if source.host.lower() not in self._certificates.trust_domains:
+                raise StreamError(f"its certificate is of another trust domain: {source.uri}")
+            await self._forward(config, caller, source.service)
         except TlsEofError:
             return  # TCP checks only connect
         except StreamError as error:
@@ -94,7 +97,10 @@ class InboundListener:
 
     async def _default_allows(self) -> bool:
         """The token may not read the agent's default policy, so this asks about a made-up caller."""
-        caller = SpiffeServiceId("any.consul", DEFAULT_NAMESPACE, "any", str(uuid.uuid4()))
+        await self._certificates.ready.wait()
+        caller = SpiffeServiceId(
+            self._certificates.trust_domain, DEFAULT_NAMESPACE, "any", str(uuid.uuid4())
+        )
         body = json.dumps({"Target": self._service, "ClientCertURI": caller.uri}).encode()
         response = json.loads(
             await self._agent.call(lambda client: client.post("/v1/agent/connect/authorize", body))

@@ -60,8 +60,8 @@ GATEWAY_KINDS = {
     "mesh": "mesh-gateway",
     "ingress": "ingress-gateway",
 }
-_ENFORCING_KINDS = (SIDECAR_KIND, GATEWAY_KINDS["terminating"])
-"""The proxies that enforce intentions."""
+_ENFORCING_KINDS = (SIDECAR_KIND, GATEWAY_KINDS["terminating"], GATEWAY_KINDS["mesh"])
+"""The proxies that enforce intentions, or the exports to cluster peers."""
 HELP = """
   Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
   and then runs Envoy in place of this command, with the options after "--"
@@ -117,9 +117,9 @@ def command() -> Command:
         string_flag("admin-access-log-path", "Access log of the admin server.", ADMIN_ACCESS_LOG),
         bool_flag(
             "bootstrap",
-            "Print the bootstrap configuration and do not run Envoy. Start a sidecar or a terminating"
-            " gateway with --drain-time-s 1 --drain-strategy immediate, as this command does. Otherwise"
-            " connections that an intention no longer allows stay open for ten minutes.",
+            "Print the bootstrap configuration and do not run Envoy. Start a sidecar, or a mesh or"
+            " terminating gateway, with --drain-time-s 1 --drain-strategy immediate, as this command does."
+            " Otherwise connections that are no longer allowed stay open for ten minutes.",
         ),
         string_flag("envoy-ready-bind-address", "Address of the ready listener.", "127.0.0.1"),
         int_flag(

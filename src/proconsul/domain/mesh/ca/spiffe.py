@@ -1,7 +1,7 @@
 """The names in the mesh's certificates: SPIFFE IDs, common names and DNS names (`agent/connect/uri*.go`).
 
-An ID is a URI in a certificate. It belongs to a service, to an agent (AutoEncrypt), to the servers
-(cluster peering), or to the CA itself.
+An ID is a URI in a certificate. It belongs to a service, to an agent (AutoEncrypt), to the servers or
+the mesh gateways (cluster peering), or to the CA itself.
 
 Agents accept a certificate of the mesh's CA as a server's if it has the name `server.<dc>.<domain>`. DNS
 names are therefore checked by their form, and stored in a single spelling, so that later comparisons see
@@ -13,6 +13,7 @@ except those of servers.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
@@ -27,6 +28,7 @@ _SERVICE_NAME_MAX = COMMON_NAME_MAX - 21
 _SERVICE = re.compile(r"/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _AGENT = re.compile(r"/agent/client/dc/([^/]+)/id/([^/]+)")
 _SERVERS = re.compile(r"/agent/server/dc/([^/]+)")
+_GATEWAYS = re.compile(r"/gateway/mesh/dc/([^/]+)")
 _NOT_DNS = re.compile("[^a-z0-9]")
 _PATH_SAFE = "/$&+,:;=@"
 """Characters that Go's `URL.String` does not escape in a path, besides letters, digits and `-_.~`."""
@@ -90,7 +92,22 @@ class ServerId(Struct, frozen=True):
         return f"server.{self.host[:8]}.consul"
 
 
-LeafId: TypeAlias = SpiffeServiceId | AgentId | ServerId
+class GatewayId(Struct, frozen=True):
+    """The mesh gateways of a datacenter, when they end TLS for the requests of cluster peers."""
+
+    host: str
+    datacenter: str
+
+    @property
+    def uri(self) -> str:
+        return f"spiffe://{self.host}/gateway/mesh/dc/{quote(self.datacenter, safe=_PATH_SAFE)}"
+
+    @property
+    def common_name(self) -> str:
+        return f"gateway.{self.host[:8]}.consul"
+
+
+LeafId: TypeAlias = SpiffeServiceId | AgentId | ServerId | GatewayId
 
 
 class SigningId(Struct, frozen=True):
@@ -146,6 +163,8 @@ def parse(uri: str) -> SpiffeId:
         return AgentId(parts.netloc, datacenter, agent)
     if match := _SERVERS.fullmatch(parts.path):
         return ServerId(parts.netloc, unquote(match[1]))
+    if match := _GATEWAYS.fullmatch(parts.path):
+        return GatewayId(parts.netloc, unquote(match[1]))
     cluster_id, dot, domain = parts.netloc.partition(".")
     if not parts.path and cluster_id and dot:
         return SigningId(cluster_id, domain)
@@ -158,6 +177,15 @@ def is_server_uri(uri: str) -> bool:
         return isinstance(parse(uri), ServerId)
     except SpiffeError:
         return False
+
+
+def trust_domains(current: str, of_roots: Iterable[str]) -> frozenset[str]:
+    """Returns a mesh's trust domains, given the `ExternalTrustDomain` of each of its roots.
+
+    There are several while a datacenter moves to another mesh.
+    """
+    clusters = (domain.partition(".")[0] for domain in of_roots)
+    return frozenset({current, *(f"{name}.consul" for name in clusters if name)})
 
 
 def authority_common_name(unique: str, cluster_id: str, *, primary: bool) -> str:

@@ -8,6 +8,7 @@ from msgspec import Raw, field
 
 from proconsul.domain.base import ZERO_TIME, GoStruct, Int64, Uint64, bytes_of
 from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.ca.spiffe import trust_domains
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.validity import Validity
 from proconsul.wire.gotime import decode_time
@@ -56,6 +57,13 @@ class IndexedCARoots(QueryMeta, frozen=True, gc=False):
     active_root_id: str = ""
     trust_domain: str = ""
     roots: list[CARoot] | None = None
+
+    @property
+    def trust_domains(self) -> frozenset[str]:
+        """The trust domains whose services belong to the mesh."""
+        return trust_domains(
+            self.trust_domain, (root.external_trust_domain for root in self.roots or ())
+        )
 
 
 class CAConfiguration(GoStruct, frozen=True, gc=False):

@@ -77,7 +77,7 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
 
     @property
     def is_local(self) -> bool:
-        """False if it is in a cluster peer, a sameness group or a partition. Only Consul writes those."""
+        """False if it is in a cluster peer, a sameness group or a partition."""
         return not (self.peer or self.sameness_group or _unless_default(self.partition))
 
     def without_id(self) -> SourceIntention:
@@ -133,13 +133,14 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield from _jwt_problems("JWT", self.jwt)
         if not self.sources:
             yield "At least one source is required"
-        seen: set[str] = set()
+        seen: set[tuple[str, str]] = set()
         for at, source in enumerate(self.sources or ()):
             where = f"Sources[{at}]"
             yield from _source_problems(where, source)
-            if go_lower(source.name) in seen:
-                yield f"{where} defines {quote(source.name)} more than once"
-            seen.add(go_lower(source.name))
+            if (key := (go_lower(source.peer), go_lower(source.name))) in seen:
+                peer = f"peer({quote(source.peer)}) " if source.peer else ""
+                yield f"{where} defines {peer}{quote(source.name)} more than once"
+            seen.add(key)
             if source.permissions and self.name == WILDCARD:
                 yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
             for number, permission in enumerate(source.permissions or ()):
@@ -211,11 +212,11 @@ def _service_problems(
 
 def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
     yield from _service_problems(f"{where}.", source)
-    if source.peer or source.sameness_group:
-        yield (
-            f"{where}: Peer and SamenessGroup are not supported, since there is no cluster peering. "
-            "Without them, the source is the service of this name in all federated datacenters"
-        )
+    yield from _string_problems(f"{where}.Peer", source.peer)
+    if WILDCARD in source.peer:
+        yield f"{where}.Peer: cannot use wildcard '*' in peer"
+    if source.sameness_group:
+        yield f"{where}.SamenessGroup is a consul enterprise feature: name each Peer instead"
     if source.type != SOURCE_CONSUL:
         yield f"{where}.Type must be set to 'consul'"
     if len(source.description.encode("utf-8", "surrogateescape")) > _STRING_BYTES_MAX:

@@ -35,7 +35,8 @@ def source_id(source: str, destination: str) -> str:
 def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:
     """Returns a source as an intention. With permissions its action is `deny`, for readers that skip them."""
     intention = Intention(
-        id=source.legacy_id or source_id(source.name, entry.name),
+        # Without an ID, a write by ID cannot mistake it for the local source of that name.
+        id="" if source.peer else source.legacy_id or source_id(source.name, entry.name),
         description=source.description,
         source_name=source.name,
         destination_name=entry.name,
@@ -101,8 +102,8 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
         ixn.with_hash(_requiring(row, jwt)) if (jwt := required.get(row.destination_name)) else row
         for row in rows
     )
-    sources = [source for source in sources if not source.is_foreign]
-    hidden = {source.sides for source in sources}
+    sources = [source for source in sources if not source.names_partition]
+    hidden = {source.sides for source in sources if not source.source_peer}
     return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
 
 
@@ -112,7 +113,8 @@ def as_rows(
     """Returns both forms as rows that Consul 1.8 can store. Sources with permissions become denials."""
     sources = [source for entry in entries for source in intentions_of(entry)]
     # Consul's entries may spell a source in two ways, but only one row can be stored. A denial wins.
-    ordered = sorted(merged(rows, sources), key=lambda row: row.action == ixn.DENY)
+    local = (row for row in merged(rows, sources) if not row.source_peer)
+    ordered = sorted(local, key=lambda row: row.action == ixn.DENY)
     return [
         replace(row, permissions=UNSET, jwt=UNSET) if row.action == ixn.DENY else row
         for row in {row.sides: row for row in ordered}.values()

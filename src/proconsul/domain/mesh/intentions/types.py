@@ -53,7 +53,7 @@ LATER_FIELDS = (
     "destination_partition",
     "jwt",
 )
-"""Fields with which later versions of Consul narrow an intention. We read them, but never write them."""
+"""Fields with which later versions of Consul narrow an intention. Only config entries can set them."""
 _ANY_SPELLING = "any spelling of the destination"
 _ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
 
@@ -96,9 +96,14 @@ class Intention(GoStruct, frozen=True, gc=False):
 
     @property
     def is_foreign(self) -> bool:
-        """True if a side is in a cluster peer or another partition, so that no call here matches."""
+        """True if a side is in a cluster peer or another partition, so that no local caller matches."""
+        return bool(self.source_peer) or self.names_partition
+
+    @property
+    def names_partition(self) -> bool:
+        """True if a side is in a partition of Consul Enterprise, so that no call matches."""
         partitions = (self.source_partition, self.destination_partition)
-        return bool(self.source_peer) or any(name and name != "default" for name in partitions)
+        return any(name and name != "default" for name in partitions)
 
     @property
     def unsupported_condition(self) -> str:
@@ -195,9 +200,13 @@ class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
 
 def without_later_fields(intention: Intention) -> Intention:
     """Drops the empty `LATER_FIELDS` of a write. Raises `InvalidIntentionError` if one is set."""
+    if intention.source_peer:
+        raise InvalidIntentionError(
+            "SourcePeer field is not supported on this endpoint. Use config entries instead"
+        )
     if intention.is_foreign or intention.source_sameness_group or intention.jwt:
         raise InvalidIntentionError(
-            "intentions with cluster peers, partitions or JWT are not supported"
+            "intentions with partitions, sameness groups or JWT are not supported"
             + (" here: set JWT in the service-intentions entry" if intention.jwt else "")
         )
     return replace(intention, **dict.fromkeys(LATER_FIELDS, UNSET))
@@ -278,10 +287,10 @@ def _wildcard_problems(side: str, namespace: str, name: str) -> list[str]:
 
 
 def can_read(intention: Intention, authorizer: Authorizer) -> bool:
-    """Returns True if the token may read the intentions of the source or of the destination."""
+    """Returns True if the token may read the intentions of the destination, or of a local source."""
+    source = "" if intention.source_peer else intention.source_name
     return any(
-        name and authorizer.intention_read(name)
-        for name in (intention.source_name, intention.destination_name)
+        name and authorizer.intention_read(name) for name in (source, intention.destination_name)
     )
 
 
@@ -303,7 +312,7 @@ class Ranked:
         """Once migrated, all spellings of a destination share one entry, whose denials apply to them all."""
         self.all = sorted(intentions, key=rank)
         """In the order of Consul's `IntentionPrecedenceSorter`."""
-        self.by_id = {intention.id: intention for intention in self.all}
+        self.by_id = {intention.id: intention for intention in self.all if intention.id}
         self._places: dict[tuple[str, str, str], list[int]] = {}
         """Positions in `all` by side, namespace and name."""
         for place, intention in enumerate(self.all):
@@ -311,7 +320,8 @@ class Ranked:
                 (MATCH_SOURCE, intention.source_namespace, intention.source_name),
                 (MATCH_DESTINATION, intention.destination_namespace, intention.destination_name),
             ):
-                self._places.setdefault(key, []).append(place)
+                if key[0] == MATCH_DESTINATION or not intention.source_peer:
+                    self._places.setdefault(key, []).append(place)
             if is_migrated and intention.action == DENY and not intention.permissions:
                 key = (
                     _ANY_SPELLING,
@@ -333,10 +343,11 @@ class Ranked:
         return [self.all[place] for place in sorted(places)]
 
 
-def rank(intention: Intention) -> tuple[int, str, str, str, str]:
+def rank(intention: Intention) -> tuple[int, str, str, str, str, str]:
     """Returns the key by which intentions are sorted. The lowest one decides."""
     return (
         -intention.precedence,
+        intention.source_peer or "",
         intention.source_namespace,
         intention.source_name,
         intention.destination_namespace,

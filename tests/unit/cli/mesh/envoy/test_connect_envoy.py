@@ -369,6 +369,7 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
     [
         ("", "--drain-time-s 1 --drain-strategy immediate"),
         ("-gateway=terminating", "--drain-time-s 1 --drain-strategy immediate"),
+        ("-gateway=mesh", "--drain-time-s 1 --drain-strategy immediate"),
         ("-- --drain-time-s 9", "--drain-time-s 9 --drain-strategy immediate"),
         ("-gateway=ingress", ""),
     ],

@@ -1,0 +1,56 @@
+"""How a sidecar or a terminating gateway accepts the calls of cluster peers (ADR 46).
+
+A peer's CA signs any name, and Envoy accepts a certificate if any one of its names matches. So no filter
+chain trusts the roots of two clusters. The server name of a call says which peer it claims to come from. It
+selects chains that have only this peer's roots and intentions, and that go away with the peering.
+
+HTTP requests arrive with the certificate of our mesh gateway instead: see `forwarding`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.peering.service_names import exported_sni
+from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.inbound import Inbound, add_inbound
+
+
+def add_local(
+    assembly: Assembly, inbound: Inbound, peers: Sequence[tls.PeerTrust], datacenter: str
+) -> list[bytes]:
+    """Returns the filter chains for certificates of our own CA, which include those of our gateways.
+
+    The rules for peers are in routes of their own. Otherwise an older chain, which lets callers set the
+    header that those rules read, could get them while it drains.
+    """
+    chains = add_inbound(assembly, inbound)
+    if not peers or inbound.protocol not in HTTP_PROTOCOLS:
+        return chains
+    bound = {peer.name: inbound.access.of_peer(peer) for peer in peers}
+    access = replace(inbound.access, peers=bound, gateway_datacenter=datacenter)
+    forwarded = add_inbound(assembly, replace(inbound, access=access, variant="gateways"))
+    return [*forwarded[:1], *chains[1:], *forwarded[1:]]
+
+
+def add_peer(
+    assembly: Assembly, inbound: Inbound, peer: tls.PeerTrust, domains: Iterable[str], service: str
+) -> list[bytes]:
+    """Returns the filter chains for a peer's own certificates.
+
+    `service` is the exported name that leads here, or `*` for any. `domains` are our trust domains.
+    """
+    assembly.add(f"the roots of the peer {peer.name}", tls.peer_secret, peer)
+    names = [exported_sni(service, peer.name, domain).lower() for domain in sorted(domains)]
+    own = replace(
+        inbound,
+        access=inbound.access.of_peer(peer),
+        server_names=tuple(names),
+        peer=peer.name,
+        variant=f"{service}@{peer.name}",
+    )
+    return add_inbound(assembly, own)
