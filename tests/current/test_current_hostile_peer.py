@@ -1,0 +1,39 @@
+"""Real Consul applies all that a hostile peer makes our leader propose, and ends with the same state.
+
+FUZZ_SECONDS=300 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_current_hostile_peer"
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from proconsul.state.fsm import Fsm
+from tests.interop.agent_support import Agents, current, needs_consul
+from tests.interop.replica_support import ConsulFollower, differences
+from tests.property.hostile_peer import SECONDS, run_history, seeds
+
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * SECONDS)]
+
+
+def test_consul_follows_and_restores_the_imports_of_a_hostile_peer(tmp_path: Path) -> None:
+    counts = Counter[str]()
+    with closing(Agents(tmp_path)) as agents:
+        follower = ConsulFollower(agents, current())
+        for seed in seeds(20):
+            follower.restore(b"".join(Fsm().snapshot()))
+            leader = run_history(seed, counts, follower.index)
+            ours = b"".join(leader.fsm.snapshot())
+            follower.apply(leader.log)
+            assert not (found := differences(ours, follower.state())), "\n".join(
+                [f"{seed=}", *found]
+            )
+            follower.restore(ours)
+            assert not (found := differences(ours, follower.state())), "\n".join(
+                [f"{seed=}", *found]
+            )
+        assert "panic" not in follower.agent.log()
+    print(dict(counts))
