@@ -52,7 +52,9 @@ class Leader:
         self.log: list[bytes] = []
         self._in_order = asyncio.Lock()
         config = _config()
-        config = changed(config, addresses=replace(config.addresses, advertise=advertise))
+        config = changed(
+            config, addresses=replace(config.addresses, rpc_advertise=(advertise, 8300))
+        )
         servers = ServerSet("dc1", [Replica("s1", THIS_BUILD)])
         parts: Any = SimpleNamespace(
             apply=self._commit, barrier=self._barrier, is_whole=True, stall=None, spawn=None,

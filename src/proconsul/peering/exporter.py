@@ -25,9 +25,9 @@ from proconsul.proto.peer_resources_pb2 import ExportedService, Instance, Names
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.state.exports import ExportedChain
-from proconsul.state.tables import CONFIG_ENTRIES, PEERINGS
+from proconsul.state.tables import CONFIG_ENTRIES
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, map_rows
+from proconsul.util.steps import Steps, map_rows, run_to_completion
 from proconsul.util.throttle import LogDeduplicator
 
 _log = logging.getLogger("proconsul.peering")
@@ -56,10 +56,8 @@ class Exporter:
         self._exports: dict[str, _Export] = {}
         """By the name in lower case."""
         self._gateways: list[c.CheckServiceNode] = []
-        self._version = -1
-        """The store's version at the last refresh."""
-        self._settings: object = None
-        """Differs after a change that may concern any export."""
+        self._version = self._entries_index = -1
+        """The store's version and the index of its config entries at the last refresh."""
         self._trust_domain = ""
         self._outdated: dict[_Resource, None] = {}
         """The services that may differ from what was sent, oldest first."""
@@ -105,25 +103,26 @@ class Exporter:
                 return
             del self._outdated[resource := next(iter(self._outdated))]
             payload = await run_steps(self._encode_service(resource[1]), internal=True)
-            if self._settings != self._current_settings():  # it may not be exported any more
-                self._outdated[resource] = None
-            else:
+            if version == self._store.version or self._is_exported(resource[1]):
                 await self._offer(send, resource, payload)
+            else:
+                self._outdated[resource] = None  # the next refresh decides about it
+
+    def _is_exported(self, resource_id: str) -> bool:
+        only = {go_lower(resource_id.removesuffix(names.SIDECAR_SUFFIX))}
+        query = self._store.exports.to_peer(self._peering.name, self._datacenter, only)
+        return self._is_current_peering() and bool(run_to_completion(query).value.names)
 
     def _is_current_peering(self) -> bool:
         row = self._store.peerings.get(self._peering.name).value
         return row is not None and row.id == self._peering.id and not row.has_ended
 
-    def _current_settings(self) -> object:
-        t = self._store.tables
-        return self._store.exports.watch().generation, t.max_index(CONFIG_ENTRIES, PEERINGS)
-
     def _refresh(self) -> Steps[None]:
         """Marks the services that have changed. Only a new config entry makes it look at all of them."""
-        store, settings = self._store, self._current_settings()
+        store, entries_index = self._store, self._store.tables.max_index(CONFIG_ENTRIES)
         changed = store.changed_since(self._version, "service", "connect", "gateways-of")
-        only = changed if settings == self._settings else None
-        self._version, self._settings = store.version, settings
+        only = changed if entries_index == self._entries_index else None
+        self._version, self._entries_index = store.version, entries_index
         have_sidecars_changed = self._refresh_gateways()
         found = yield from store.exports.to_peer(self._peering.name, self._datacenter, only)
         exports = {

@@ -7,10 +7,9 @@ refused. Otherwise one odd instance would freeze its whole service.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -29,12 +28,10 @@ from proconsul.peering.import_checks import require, shown
 from proconsul.peering.import_log import ImportLog
 from proconsul.peering.import_plan import Plan, Usage, measure, node_deletion, service_deletion
 from proconsul.proto.peer_resources_pb2 import ExportedService, Names
-from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, map_rows
-
-T = TypeVar("T")
+from proconsul.util.steps import Steps, filter_rows, map_rows
 
 HIDDEN_LINKS_MAX = 10_000
 """The state machine links each imported name to the wildcards of ingress gateways, and never unlinks it."""
@@ -50,8 +47,6 @@ class Importer:
         self._log = ImportLog(context, peering)
         self._usage: Usage | None = None
         """None until it is measured, and after a write of unknown outcome."""
-        self._generation = 0
-        """The state that `_usage` describes. A restore replaces it."""
         self.imported: list[str] = []
         """The sorted names in the peer's last list of services."""
 
@@ -80,15 +75,14 @@ class Importer:
             self._name,
             bundle.trust_domain if bundle else "",
             SigningId(config.cluster_id).host if config else "",
-            ip_address(self._context.config.addresses.advertise).is_loopback,
+            ip_address(self._context.config.addresses.rpc_advertise[0]).is_loopback,
         )
 
     async def _import_service(self, name: str, payload: bytes) -> None:
         """It need not be in the list, because Consul sends a service's sidecars before the list."""
-        items = checks.decode(ExportedService, payload, r.RESOURCE_BYTES_MAX).instances
         mesh_name = checks.mesh_name_of(name)
-        require(len(items) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} instances")
-        rows, problem = await _compute(self._read(name, items))
+        async with _paced():
+            rows, problem = await run_steps(self._read(name, payload), internal=True)
         if rows and go_lower(name) not in self._log.catalog.service_names:
             self._admit_name(mesh_name)
         if rows and mesh_name:
@@ -98,12 +92,12 @@ class Importer:
                 f"{refused} instances exceed the limits of {r.INSTANCES_MAX} instances and"
                 f" {r.MEMORY_BYTES_MAX >> 20} MiB for one peer: export less"
             )
-        require(not problem, f"{len(items) - len(rows)} instances were left out: {problem}")
+        require(not problem, problem)
 
-    def _read(
-        self, name: str, items: Iterable[bytes]
-    ) -> Steps[tuple[list[c.CheckServiceNode], str]]:
-        """Returns the valid instances, and the problem of the first other one."""
+    def _read(self, name: str, payload: bytes) -> Steps[tuple[list[c.CheckServiceNode], str]]:
+        """Returns the valid instances, and a message if there are others."""
+        items = checks.decode(ExportedService, payload, r.RESOURCE_BYTES_MAX).instances
+        require(len(items) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} instances")
         rows, problem, sender = list[c.CheckServiceNode](), "", self._sender()
         for item in items:
             try:
@@ -111,7 +105,7 @@ class Importer:
             except DomainError as error:
                 problem = problem or str(error)
             yield
-        return rows, problem
+        return rows, problem and f"{len(items) - len(rows)} instances were left out: {problem}"
 
     def _admit_name(self, mesh_name: str) -> None:
         require(
@@ -129,30 +123,34 @@ class Importer:
     async def _replace(self, name: str, rows: list[c.CheckServiceNode]) -> int:
         """Makes these the instances of a service. Returns how many of them exceed a limit."""
         usage, self._usage = self._usage, None
-        generation = self._store.peerings.all().watch.generation
-        if usage is None or generation != self._generation:
+        if usage is None:
             await self._log.repair_virtual_ips()  # an earlier stream may have ended before it
-            usage = await _compute(measure(self._log.catalog))
-        plan = Plan(self._log.catalog, self._name, name, usage)
-        await _compute(plan.replace_instances(rows))
+        async with _paced():
+            usage = usage or await run_steps(measure(self._log.catalog), internal=True)
+            plan = Plan(self._log.catalog, self._name, name, usage)
+            await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
         changed = map(go_lower, {name, *plan.displaced})
         await self._log.repair_virtual_ips({key.removesuffix(SIDECAR_SUFFIX) for key in changed})
-        self._usage, self._generation = usage, generation
+        self._usage = usage
         return plan.refused
 
     async def _import_list(self, payload: bytes) -> None:
         """Deletes the services that the list lacks."""
-        names = checks.decode(Names, payload, _LIST_BYTES_MAX).names
-        require(len(names) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} names")
-        listed = set(await _compute(map_rows(names, go_lower)))
-        self.imported = sorted(set(filter(checks.is_plain, names)))[: r.SERVICES_MAX]
-        for key in sorted(self._log.catalog.service_names):
-            if key.removesuffix(SIDECAR_SUFFIX) not in listed:
-                await self._replace(key, [])
+        async with _paced():
+            names = checks.decode(Names, payload, _LIST_BYTES_MAX).names
+            require(len(names) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} names")
+            valid = sorted(set(filter(checks.is_plain, names)))
+            listed = set(await run_steps(map_rows(valid, go_lower), internal=True))
+            stored = sorted(self._log.catalog.service_names)
+            gone = [key for key in stored if key.removesuffix(SIDECAR_SUFFIX) not in listed]
+        self.imported = valid[: r.SERVICES_MAX]
+        for key in gone:
+            await self._replace(key, [])
 
     async def _import_bundle(self, payload: bytes) -> None:
-        bundle, sender = checks.read_bundle(payload, self._name), self._sender()
+        async with _paced():
+            bundle, sender = checks.read_bundle(payload, self._name), self._sender()
 
         def build(_: p.Peering | None = None) -> p.BundleWriteRequest:
             problem = claim_problem(
@@ -171,17 +169,21 @@ class Importer:
 
     async def _remove_sidecars_outside(self, domain: str) -> None:
         """Sidecars may arrive before the first bundle, so they are compared with it now."""
-        for key in sorted(self._log.catalog.connect_names):
-            catalog = self._log.catalog
-            rows = [catalog.services[node][at] for node, at in catalog.connect_names.get(key, ())]
-            metas = ((row.service, row.connect.peer_meta or c.PeerMeta()) for row in rows)
-            for name in {name for name, meta in metas if claimed_domain(meta) != domain}:
-                await self._replace(name, [])
-            await checkpoint()
+        of_nodes = self._log.catalog.services.values()
+        sidecars = [row for rows in of_nodes for row in rows.values() if row.kind]
+
+        def is_outside(row: c.NodeService) -> bool:
+            return claimed_domain(row.connect.peer_meta or c.PeerMeta()) != domain
+
+        async with _paced():
+            outside = await run_steps(filter_rows(sidecars, is_outside), internal=True)
+        for name in sorted({row.service for row in outside}):
+            await self._replace(name, [])
 
     async def _import_addresses(self, payload: bytes, peering: p.Peering) -> None:
         require(peering.is_dialer, "only the side that has generated the token may send addresses")
-        addresses = checks.read_server_addresses(payload, self._sender())
+        async with _paced():
+            addresses = checks.read_server_addresses(payload, self._sender())
         if addresses != peering.peer_server_addresses:
             await self._log.write(
                 MessageType.PEERING_WRITE,
@@ -211,10 +213,14 @@ async def remove_imported(context: ServerContext, peering: p.Peering) -> None:
     await log.repair_virtual_ips()
 
 
-async def _compute(steps: Steps[T]) -> T:
-    """Runs the steps and then pauses as long, so that a peer gets at most half of the leader's time."""
+@asynccontextmanager
+async def _paced() -> AsyncIterator[None]:
+    """Pauses after a computation for as long as it took, so that a peer gets at most half of our time."""
     clock = asyncio.get_running_loop().time
     began = clock()
-    result = await run_steps(steps, internal=True)
+    try:
+        yield
+    except DomainError:
+        await asyncio.sleep(clock() - began)
+        raise
     await asyncio.sleep(clock() - began)
-    return result

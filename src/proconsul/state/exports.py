@@ -25,7 +25,6 @@ from proconsul.state.tables import (
     CONFIG_ENTRIES,
     GATEWAY_SERVICES,
     NODES,
-    PEERINGS,
     SERVICES,
     Tables,
 )
@@ -74,7 +73,7 @@ class ExportQueries:
     def watch(self) -> Watch:
         """Returns a watch for everything that a stream may have to send to a peer."""
         keys = (NODES, SERVICES, CHECKS, GATEWAY_SERVICES, CONFIG_ENTRIES, CA_ROOTS, CA_CONFIG)
-        return Watch(self._watches, (*keys, PEERINGS))
+        return Watch(self._watches, keys)
 
     def to_peer(
         self, peer: str, datacenter: str, only: Collection[str] | None = None

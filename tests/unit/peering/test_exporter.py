@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator
 from unittest.mock import patch
 
@@ -28,6 +29,7 @@ from tests.support.peer_support import (
 pytestmark = pytest.mark.virtual_time
 URLS = (r.SERVICE_URL, r.SERVICE_LIST_URL, r.TRUST_BUNDLE_URL, r.SERVER_ADDRESSES_URL)
 LIST = "exported-service-list"
+SUFFIX = "-sidecar-proxy"
 NATIVE = c.ServiceConnect(native=True)
 
 
@@ -152,6 +154,40 @@ async def test_each_change_sends_only_the_resources_that_differ(peer: Peer) -> N
         await change
         assert sorted(await peer.news()) == expected
     assert peer.exporter.exported == ["web"]
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_the_changes_add_up_to_what_a_new_stream_sends(peer: Peer, seed: int) -> None:
+    leader, rng, known = peer.leader, random.Random(seed), dict[str, bytes]()
+    for _ in range(40):
+        for _ in range(rng.randint(1, 3)):
+            await _change_anything(leader, rng)
+        known |= await peer.news()
+        listed = {*_names(known[LIST]), LIST, "roots", "server-addrs"}
+        known = {id_: data for id_, data in known.items() if id_.removesuffix(SUFFIX) in listed}
+        fresh = Peer(leader, Exporter(leader.context, leader.store.tables.peerings["east"]))
+        for url in URLS:
+            fresh.exporter.subscribe(url)
+        task = asyncio.ensure_future(fresh.exporter.run(fresh.receive))
+        assert await fresh.news() == known
+        task.cancel()
+
+
+async def _change_anything(leader: Leader, rng: random.Random) -> None:
+    name, node = rng.choice(("web", "Web", "db", "api")), rng.choice(("n1", "n2", "edge"))
+    host = c.Node(node=node, address=rng.choice(("10.0.0.1", "10.0.0.2")))
+    of_node = c.HealthCheck(node, "node", status=rng.choice(("passing", "critical")))
+    changes = (
+        lambda: leader.register(replace(instance(name, host, id="1"), checks=[of_node])),
+        lambda: leader.register(instance(name, host, id="2", connect=NATIVE)),
+        lambda: leader.register(sidecar(name, node=host, id="3")),
+        lambda: leader.register(instance("gw", host, kind=c.MESH_GATEWAY)),
+        lambda: leader.deregister(node, rng.choice(("", "1", "2", "3"))),
+        lambda: leader.export(east=rng.sample(["*", "web", "db"], 2)),
+        lambda: leader.write_entry("terminating-gateway", "out", Services=[{"Name": "*"}]),
+        lambda: leader.write_entry("service-resolver", name),
+    )
+    await rng.choices(changes, (4, 3, 3, 1, 8, 2, 0.3, 0.3))[0]()
 
 
 async def test_a_change_encodes_only_its_own_service(peer: Peer) -> None:

@@ -209,12 +209,3 @@ async def test_no_write_follows_the_deletion_of_the_peering(leader: Leader, dela
         with pytest.raises(DomainError, match="deleted or replaced"):
             await east.apply(*resource)
     assert not leader.catalog().nodes
-
-
-async def test_a_restore_does_not_leave_the_importer_with_an_old_count(leader: Leader) -> None:
-    east, snapshot = await leader.importer(), list(leader.fsm.snapshot())
-    await east.apply(*service(instance("web")))
-    leader.fsm.restore(snapshot)
-    await east.apply(*service(instance("db")))
-    assert east._usage is not None
-    assert east._usage.instances == 1

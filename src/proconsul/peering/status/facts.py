@@ -65,7 +65,10 @@ class StreamReport(ReportRecord, frozen=True):
         failures = record.failure, record.refused_attempt
         if is_quiet:
             return cls(*state, *failures)
-        imports, exports = sorted(record.refused_imports.items()), sorted(record.refused_exports.items())
+        imports, exports = (
+            sorted(record.refused_imports.items()),
+            sorted(record.refused_exports.items()),
+        )
         return cls(*state, *failures, tuple(record.imported), tuple(imports), tuple(exports))
 
 

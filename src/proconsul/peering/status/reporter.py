@@ -96,7 +96,9 @@ class PeeringReporter:
                 return {
                     row.id: facts.StreamReport(
                         is_connected=True,
-                        imported=tuple((row.stream_status and row.stream_status.imported_services) or ()),
+                        imported=tuple(
+                            (row.stream_status and row.stream_status.imported_services) or ()
+                        ),
                     )
                     for row in rows
                     if row.state == ACTIVE

@@ -82,7 +82,9 @@ def test_a_stranger_with_a_wrong_secret_does_not_fail_a_connected_peering() -> N
     assert acceptor.causes() == "works"
 
 
-@pytest.mark.parametrize(("role", "cause"), [("dialer", "peer-unreachable"), ("acceptor", "not-dialed")])
+@pytest.mark.parametrize(
+    ("role", "cause"), [("dialer", "peer-unreachable"), ("acceptor", "not-dialed")]
+)
 def test_a_stream_through_gateways_needs_one_of_ours(role: str, cause: str) -> None:
     side = Peered(role=role)
     side.server.configure("mesh", "mesh", Peering={"PeerThroughMeshGateways": True})
@@ -108,7 +110,9 @@ def test_a_peering_that_has_ended_has_no_other_problem() -> None:
 
 def test_a_stream_about_which_the_leader_is_silent_is_not_green() -> None:
     connection = facts.Connection(Peered().row, None, has_secret=True)
-    row = diagnose(facts.Home("dc1", 0.0), connection, facts.Trust(DOMAIN, "", 1.0), facts.Services())
+    row = diagnose(
+        facts.Home("dc1", 0.0), connection, facts.Trust(DOMAIN, "", 1.0), facts.Services()
+    )
     assert (row.health, row.problems[0].cause) == ("unknown", "not-checked")
     assert not HEALTHY.with_peering(PeeringReport((row,))).healthy
 
@@ -134,7 +138,9 @@ def test_the_bundle_needs_a_valid_root_and_a_domain_of_its_own(
 
 
 @pytest.mark.parametrize(("rotated_ns", "is_outdated"), [(4, False), (6, True)])
-def test_the_peer_lacks_a_root_that_is_newer_than_the_outage(rotated_ns: int, is_outdated: bool) -> None:
+def test_the_peer_lacks_a_root_that_is_newer_than_the_outage(
+    rotated_ns: int, is_outdated: bool
+) -> None:
     connection = facts.Connection(Peered().row, facts.StreamReport(since_ns=5), has_secret=True)
     home = facts.Home("dc1", 0.0, rotated_ns=rotated_ns)
     row = diagnose(home, connection, facts.Trust(DOMAIN, "", 1.0), facts.Services())
