@@ -56,17 +56,17 @@ def test_followers_of_a_shared_quorum_have_certificates_and_forward_the_token(
         dialer = Side(agents, "west", command_of(program))
         consul, ours, _ = acceptor.servers
         for port, (leader, follower) in enumerate([(consul, ours), (ours, consul)], start=1):
-            _lead(acceptor, leader)
+            let_lead(acceptor, leader)
             token = acceptor.token(ServerExternalAddresses=[f"{follower.address}:8503"])
             until(lambda: dialer.establish(token) or True)  # noqa: B023 - it is called immediately
             dialer.establish(acceptor.token())
             changes_arrive(acceptor, dialer, port)
-        _lead(acceptor, consul)
+        let_lead(acceptor, consul)
         changes_arrive(acceptor, dialer, 3)
         deletion_arrives(dialer, acceptor)
 
 
-def _lead(side: Side, server: AgentProcess) -> None:
+def let_lead(side: Side, server: AgentProcess) -> None:
     def leads() -> bool:
         rows = side.call("GET", "operator/raft/configuration")["Servers"]
         (row,) = (row for row in rows if row["Node"] == server.name)

@@ -12,6 +12,7 @@ from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.migrate.differences import check_differences
 from proconsul.cli.migrate.findings import Findings
 from proconsul.cli.migrate.handshakes import check_handshakes
+from proconsul.cli.migrate.peerings import check_peerings
 from proconsul.cli.migrate.running import check_agent, check_servers
 from proconsul.compat.releases import Support
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
@@ -44,6 +45,7 @@ def _examine(parsed: Parsed) -> Findings:
             check_servers(findings, connect(parsed))
     findings.check_versions()
     findings.check_other_agents(are_checked=parsed["agents-checked"])
+    check_peerings(findings)
     check_differences(findings)
     asyncio.run(check_handshakes(findings))
     return findings
