@@ -1,4 +1,4 @@
-"""A quorum with a current Consul that uses the features that we lack.
+"""A quorum with a current Consul that has a peering, and uses the features that we lack.
 
 With `PROCONSUL_RECORD=1`, this rewrites tests/golden/kept/history.msgpack.xz.
 """
@@ -114,7 +114,7 @@ def export(agent: AgentProcess, service: str, peer: str) -> None:
     )
 
 
-def test_a_peering_keeps_new_servers_out_and_survives_in_a_voter(agents: Agents) -> None:
+def test_our_voter_has_all_rows_of_consul_and_passes_them_on(agents: Agents) -> None:
     verifier = {"verification": {"enabled": True, "interval": "5s"}}
     consul = agents.server(current(), "consul", raft_logstore=verifier, **COMMON)
     peer = agents.server(current(), "peer", datacenter="east", **COMMON)
@@ -124,17 +124,13 @@ def test_a_peering_keeps_new_servers_out_and_survives_in_a_voter(agents: Agents)
     export(consul, "web", "east")
     token = until(lambda: post(consul, "/v1/peering/token", {"PeerName": "east"}))
     until(lambda: post(peer, "/v1/peering/establish", {"PeerName": "west", **token}) is not None)
-    late, alone = join(agents, OURS, "late", consul), agents.server(OURS, "alone", **COMMON)
+    alone = agents.server(OURS, "alone", **COMMON)
     for entry in ENTRIES:
         consul.put("/v1/config", entry)
     post(consul, "/v1/query", {"Name": "far", "Service": {"Service": "web", "Peer": "east"}})
     until(lambda: consul.get("/v1/health/connect/db?peer=east"))
     until(lambda: consul.get("/v1/health/service/db?peer=east"))
-
-    assert late.wait_exit(120) == 1
-    assert "refusing to join the quorum: the datacenter has the peering east" in late.log()
-    assert consul.log().count("Promoting server") == 1
-    until(lambda: "keeps its vote only to protect the quorum" in voter.log())
+    until(lambda: voter.get("/v1/health/service/db?peer=east&stale"))
     assert voter.get("/v1/health/service/db?stale") == []
     peered = until(lambda: saved(consul))
 
@@ -159,7 +155,7 @@ def test_a_peering_keeps_new_servers_out_and_survives_in_a_voter(agents: Agents)
     ready(peer.start()).put("/v1/snapshot", saved(alone))
     # Leaders remove the servers that gossip does not know, and Consul's controller binds routes again.
     # Each program stores the key of the CA under its own ID.
-    servers = "^FEDERATION_STATE|^CONNECT_CA_PROVIDER_STATE|'Node': b'(consul|voter|late)'"
+    servers = "^FEDERATION_STATE|^CONNECT_CA_PROVIDER_STATE|'Node': b'(consul|voter)'"
     for agent, rewritten in ((alone, servers), (peer, f"{servers}|api-gateway")):
         lost = records_in(states[0][1]) - records_in(state_in(until(partial(saved, agent)))[1])
         assert [row for row in lost if not re.search(rewritten, row)] == []

@@ -82,7 +82,8 @@ def _imported(side: Side) -> list[dict[str, Any]]:
             "indexes": [part["CreateIndex"] for part in (row["Node"], service, *row["Checks"])],
             "health": [check["Status"] for check in row["Checks"]],
             "mesh": service["Connect"].get("PeerMeta"),
-            **{key: service.get(key) for key in ("ID", "Port", "Tags", "TaggedAddresses")},
+            "virtual IP": service.get("TaggedAddresses", {}).get("consul-virtual"),
+            **{key: service[key] for key in ("ID", "Port", "Tags")},
         })  # fmt: skip
     return found
 

@@ -77,8 +77,7 @@ def test_a_killed_voter_is_taken_over_and_given_back(agents: Agents, store: str)
 def test_a_lone_server_keeps_its_files_and_does_not_start_empty(agents: Agents) -> None:
     acl = {"enabled": True, "enable_token_persistence": True}
     agent = ready(agents.server(current(), "s", acl=acl, encrypt=KEY))
-    upstream = {"DestinationName": "db", "DestinationPeer": "far", "LocalBindPort": 9}
-    sidecar = {"SidecarService": {"Proxy": {"Upstreams": [upstream]}}}
+    sidecar = {"SidecarService": {"Proxy": {"EnvoyExtensions": [{"Name": "builtin/lua"}]}}}
     for service in ({"Name": "web", "Connect": sidecar}, {"Name": "gone"}):
         agent.put("/v1/agent/service/register", {**service, "Port": 1, "Check": {"TTL": "1h"}})
     agent.put("/v1/agent/check/warn/service:web")
@@ -91,7 +90,7 @@ def test_a_lone_server_keeps_its_files_and_does_not_start_empty(agents: Agents) 
     until(lambda: "there are none. Start Consul here again" in agent.log())
     assert not agent.leader()
     assert agent.get("/v1/agent/self?token=recover")
-    assert "service web-sidecar-proxy, its file is kept: Cluster peering" in agent.log()
+    assert "service web-sidecar-proxy, its file is kept: Envoy extensions" in agent.log()
     agent.config["acl"] = {}
     _become(agent, OURS)
     assert set(until(lambda: agent.get("/v1/agent/services"))) == {"web", "gone"}

@@ -30,6 +30,10 @@ Build = tuple[str, ...]
 ENTRY = "/v1/config/terminating-gateway/edge"
 PLAIN = {"Kind": "terminating-gateway", "Name": "edge", "Services": [{"Name": "db"}]}
 NEWER = PLAIN | {"Services": [{"Name": "db", "DisableAutoHostRewrite": True}]}
+PEERING_ENTRIES = (
+    {"Kind": "exported-services", "Name": "default"},
+    {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}},
+)
 
 
 def build_in(directory: Path) -> Build:
@@ -119,12 +123,17 @@ def test_a_newer_field_is_refused_until_all_servers_are_upgraded(
         let_lead(leader)
         for agent in (new, other, client):
             wait_for_refusal(agent, "/v1/config", NEWER, refusal)
+        for entry in PEERING_ENTRIES:
+            wait_for_refusal(new, "/v1/config", entry, "upgrade the server s3")
         until(lambda: client.put("/v1/config", PLAIN))
+    status, _, error = new.request("POST", "/v1/peering/token", {"PeerName": "east"})
+    assert (status, b"upgrade the server s3" in error) == (500, True), error
 
     old.stop()
     wait_for_refusal(new, "/v1/config", NEWER, refusal)
     restart(old, OURS)
-    until(lambda: client.put("/v1/config", NEWER))
+    for entry in (NEWER, *PEERING_ENTRIES):
+        until(lambda entry=entry: client.put("/v1/config", entry))
     until(lambda: all(s.get(f"{ENTRY}?stale")["Services"] == NEWER["Services"] for s in servers))
 
 
