@@ -133,7 +133,9 @@ def test_agents_still_get_their_envoy_extensions() -> None:
         ),
     ],
 )
-def test_only_the_importer_writes_the_catalog_of_a_peer(type_: MessageType, command: object) -> None:
+def test_only_the_importer_writes_the_catalog_of_a_peer(
+    type_: MessageType, command: object
+) -> None:
     with pytest.raises(WireError, match="only the peer changes its rows"):
         check_command(type_, encode(command))
 

@@ -5,24 +5,32 @@ from __future__ import annotations
 import io
 import json
 import lzma
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from proconsul.app.server import Server
 from proconsul.cli.main import main
 from proconsul.cli.migrate.findings import Findings, Member
+from proconsul.cli.migrate.peerings import check_peerings
 from proconsul.domain.errors import DomainError
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.kinds import UPSERT
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
+from proconsul.domain.peering.types import BundleWriteRequest, TrustBundle
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util import unsupported
 from proconsul.wire.msgpack import unpack_large
 from tests.interop.replica_support import archive_of
+from tests.support.kept_records import state_in
 from tests.support.server_support import running, server_config
 
 
@@ -50,6 +58,39 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
     assert "east" not in str([missing, report["Obstacles"]])
     assert "virtual IPs" not in str(report["Warnings"])
     assert "read_replica has no effect" in str(report["Warnings"])
+
+
+def _peering_obstacles(snapshot: Path, *commands: tuple[MessageType, Any]) -> str:
+    index, state = state_in(snapshot.read_bytes())
+    fsm, findings = Fsm(), Findings()
+    fsm.restore([state])
+    for type_, request in commands:
+        assert not isinstance(fsm.apply(index + 1, encode_command(type_, request)), Exception)
+    findings.check_snapshot(io.BytesIO(archive_of(index + 1, b"".join(fsm.snapshot()))))
+    snapshot.with_name("a.hcl").write_text("server = true\nports { grpc_tls = -1 }")
+    findings.check_configuration([str(snapshot.parent)], ["-bind=127.0.0.1"], {})
+    check_peerings(findings)
+    return "\n".join(findings.obstacles)
+
+
+def test_all_that_would_break_a_peering_is_an_obstacle(snapshot: Path) -> None:
+    assert re.fullmatch("Peers could not dial this server.*", _peering_obstacles(snapshot))
+
+    bundle = TrustBundle("Not A Domain", "east", root_pems=["root"])
+    resolver = from_map(
+        {"Kind": "service-resolver", "Name": "web", "Redirect": {"Datacenter": "dc2"}}
+    )
+    found = _peering_obstacles(
+        snapshot,
+        (MessageType.PEERING_TRUST_BUNDLE_WRITE, BundleWriteRequest(bundle)),
+        (
+            MessageType.CONFIG_ENTRY,
+            ConfigEntryRequest(UPSERT, "", resolver, protects_exports=False),
+        ),
+    )
+    assert "We would not trust the peer east, because its trust domain is not a valid" in found
+    assert "We would not import 'db-sidecar-proxy' from the peer east: its SNI" in found
+    assert '"web" contains cross-datacenter resolver redirect, so we would not export it' in found
 
 
 @pytest.mark.parametrize(

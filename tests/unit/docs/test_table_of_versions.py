@@ -44,4 +44,4 @@ def test_the_readme_names_the_same_versions() -> None:
     text = " ".join(_section("README.md", "Which versions of Consul").split())
     assert f"{Support.TESTED} with Consul {' and '.join(TESTED)}." in text
     assert f"from 1.8 to {LAST} are {Support.EXPECTED}" in text
-    assert f"{Support.REFUSED} with versions after {LAST}, with Enterprise" in text
+    assert f"{Support.REFUSED} with versions after {LAST} and with Enterprise" in text

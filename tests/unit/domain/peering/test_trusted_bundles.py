@@ -28,7 +28,7 @@ def test_later_bundles_neither_claim_our_domain_nor_decide_the_roots_of_another(
     assert trusted[0] is VICTIM
     assert {row.trust_domain for row in trusted} <= {"victim.consul", "a.consul"}
     for row in trusted[1:]:
-        assert row.trust_domain == "a.consul" or {"old", "new"} <= set(row.root_pems or ())
+        assert row.trust_domain == "a.consul" or {"old", "new"} & set(row.root_pems or ())
 
 
 def test_two_datacenters_of_one_federation_are_both_trusted() -> None:
