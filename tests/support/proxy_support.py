@@ -24,7 +24,11 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
-from proconsul.domain.peering.requests import IndexedExportedServices, IndexedTrustBundles
+from proconsul.domain.peering.requests import (
+    IndexedExportedServices,
+    IndexedTrustBundle,
+    IndexedTrustBundles,
+)
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.queries import ProxyQueries
@@ -55,7 +59,7 @@ def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
 class Servers:
     """`responses` has a response or an error by `method`, `method name` or `service.datacenter`.
 
-    Other requests hang.
+    The name ends with `?peer=NAME` for imported services. Other requests hang.
     """
 
     def __init__(self) -> None:
@@ -76,6 +80,7 @@ class Servers:
         self.set(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, ServiceConfigResponse())
         self.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[]]))
         self.set(methods.ACL_TOKEN_READ, ACLTokenResponse())
+        self.set(methods.PEERING_TRUST_BUNDLE, IndexedTrustBundle())
         self.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles())
         self.set(methods.INTERNAL_EXPORTED_SERVICES, IndexedExportedServices())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
@@ -94,6 +99,8 @@ class Servers:
     async def call(self, method: Method, request: Any) -> Any:
         is_health = method == methods.HEALTH_SERVICE_NODES
         name = f"{request.service_name}.{request.datacenter}" if is_health else method
+        if peer := getattr(request, "peer_name", ""):
+            name = f"{name}?peer={peer}"
         if (specific := f"{method} {getattr(request, 'name', '')}") in self.responses:
             name = specific
         self.calls.append((name, request))

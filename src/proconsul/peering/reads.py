@@ -10,6 +10,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.requests import PeeredServiceName
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.domain.peering import requests as pr
+from proconsul.domain.peering.types import Peering
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
@@ -48,6 +49,33 @@ class ProxyReads:
             self._store.peerings.bundles if request.kind == MESH_GATEWAY else of_service,
             lambda rows: pr.IndexedTrustBundles(bundles=rows),
             until_changed=True,
+        )
+
+    async def dialed(self, request: pr.ServiceBundlesQuery, call: Call) -> pr.IndexedPeerings:
+        """Returns the names and addresses that a mesh gateway needs to route our leader's streams.
+
+        The token of a registered gateway suffices. Consul's gateways need `peering:read`, which shows more.
+        """
+        name, authorizer = request.service_name, call.authorizer
+        is_gateway = self._store.catalog.has_instance_of_kind(name, MESH_GATEWAY)
+        if not (is_gateway and authorizer.service_write(name)):
+            authorizer.require("peering:read")
+
+        def build(rows: list[Peering]) -> pr.IndexedPeerings:
+            reduced = [
+                Peering(
+                    name=row.name,
+                    peer_server_name=row.peer_server_name,
+                    peer_server_addresses=row.addresses,
+                    create_index=row.create_index,
+                )
+                for row in rows
+                if row.is_dialer and not row.has_ended
+            ]
+            return pr.IndexedPeerings(peerings=reduced)
+
+        return await read(
+            self._context, request, self._store.peerings.all, build, until_changed=True
         )
 
     async def imported(self, request: DCSpecificRequest, call: Call) -> pr.IndexedPeeredServices:
@@ -103,6 +131,7 @@ class ProxyReads:
         return [
             Endpoint(methods.PEERING_TRUST_BUNDLE, Cost.POINT, self.bundle),
             Endpoint(methods.PEERING_TRUST_BUNDLES, Cost.POINT, self.bundles),
+            Endpoint(methods.INTERNAL_DIALED_PEERINGS, Cost.POINT, self.dialed),
             Endpoint(methods.INTERNAL_PEERED_UPSTREAMS, Cost.ROWS, self.imported),
             Endpoint(methods.INTERNAL_EXPORTED_SERVICES, Cost.ROWS, self.exported),
             Endpoint(methods.INTERNAL_EXPORTED_TO_PEER, Cost.ROWS, self.exported_to),

@@ -98,6 +98,7 @@ ELSEWHERE = {
     "Internal.IntentionUpstreamsDestination",
     "Internal.ServiceGateways",
     "Internal.PeeredUpstreams",
+    "Internal.DialedPeerings",
     "Internal.ExportedPeeredServices",
     "Internal.Certificates",
 }

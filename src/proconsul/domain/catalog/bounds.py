@@ -102,6 +102,7 @@ def _names_in_proxy(proxy: c.ConnectProxyConfig) -> Iterator[tuple[str, str]]:
         yield "DestinationName", upstream.destination_name
         yield "DestinationNamespace", upstream.destination_namespace
         yield "Datacenter", upstream.datacenter
+        yield "DestinationPeer", upstream.destination_peer or ""
     for path in proxy.expose.paths or ():
         yield "Path", path.path
 

@@ -264,6 +264,10 @@ def _upstream_problem(upstream: Upstream) -> str | None:
         return "upstream destination name cannot be empty"
     if upstream.destination_name == "*":
         return "upstream destination name cannot be a wildcard"
+    if upstream.destination_peer and upstream.datacenter:
+        return "upstream cannot specify both destination peer and datacenter"
+    if upstream.destination_peer and upstream.destination_type == "prepared_query":
+        return "a prepared query cannot have a destination peer: name the peer in the query"
     path, mode = upstream.local_bind_socket_path or "", upstream.local_bind_socket_mode
     if upstream.local_bind_port == 0 and not path:
         return "upstream local bind port cannot be zero"

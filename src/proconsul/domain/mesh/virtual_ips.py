@@ -95,6 +95,8 @@ class IndexedImplicitUpstreams(QueryMeta, frozen=True, gc=False):
     upstreams: tuple[ImplicitUpstream, ...] = ()
     mesh_destinations_only: bool = False
     mutual_tls_mode: str = ""
+    peers: tuple[str, ...] | UnsetType = UNSET
+    """The peers whose services may be called, too. Their own intentions decide."""
 
 
 class ManualVIPsRequest(WriteRequest, frozen=True, gc=False):

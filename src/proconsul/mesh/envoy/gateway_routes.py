@@ -111,6 +111,7 @@ def route_listeners(
     local_names: str,
     banner: tuple[str, str] | None,
     exported: tuple[Sequence[bytes], Sequence[str]],
+    to_peers: Sequence[bytes],
 ) -> Part:
     """All local services share one chain, so that the listener stays as it is when they come and go.
 
@@ -120,7 +121,7 @@ def route_listeners(
     """
     by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
-    chains = [_chain("services", [local_names], by_name, proxy), *exported[0]]
+    chains = [_chain("services", [local_names], by_name, proxy), *exported[0], *to_peers]
     for route in routes:
         chains.append(_chain(route.cluster, route.server_names, _forward(route, route.cluster)))
         if route.for_servers and route.check_name:

@@ -55,6 +55,7 @@ class _Service(NamedTuple):
     link: GatewayService
     chain: CompiledDiscoveryChain
     settings: IngressService
+    peers: str
 
 
 def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -108,7 +109,9 @@ def _add_services(
         else:
             configs |= dict.fromkeys(upstream.targets, config)
         assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
-        ports.setdefault(link.port, []).append(_Service(link, upstream.chain, settings))
+        ports.setdefault(link.port, []).append(
+            _Service(link, upstream.chain, settings, upstream.peers)
+        )
     return ports
 
 
@@ -129,6 +132,8 @@ def _listeners(
         name, socket = link.service.name, tls.accepting_external(gateway, secured, ())
         proxy = upstream_tcp_filter(name, services[0].chain)
         chains = [FilterChain(filters=[proxy], transport_socket=socket)]
+    for chain in chains:
+        chain.name = ",".join(sorted({service.peers for service in services} - {""}))
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.extend(chains)
@@ -144,7 +149,7 @@ def _http_chains(
 ) -> Iterator[FilterChain]:
     """Yields a filter chain for each service with its own certificate, and one for all others."""
     taken: set[str] = set()
-    for routes, (link, _, settings) in {
+    for routes, (link, _, settings, _) in {
         _routes_name(service, secured): service for service in services
     }.items():
         own = settings.own_tls(secured)

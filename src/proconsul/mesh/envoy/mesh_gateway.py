@@ -20,6 +20,7 @@ from proconsul.domain.federation.gateway_banner import (
     Banner,
 )
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
+from proconsul.domain.peering.names import server_name as stream_name
 from proconsul.mesh.envoy import clusters
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
@@ -40,6 +41,7 @@ from proconsul.mesh.envoy.names import (
     server_sni,
     service_sni,
 )
+from proconsul.mesh.envoy.peer_routes import PeerRoutes, add_peer_routes
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
 
@@ -70,6 +72,7 @@ class LocalServer:
 
     node: str
     endpoint: ClusterEndpoint
+    grpc_tls_port: int = 0
 
 
 class LocalService(Struct, frozen=True):
@@ -107,6 +110,9 @@ class MeshGatewaySnapshot:
     limits: Mapping[str, int] | None = None
     """The circuit breakers for calls of services. They do not apply to traffic between servers."""
     exports: Exports | None = None
+    stream_servers: tuple[ClusterEndpoint, ...] | None = None
+    """Where our servers accept the streams of cluster peers. It is None unless those pass the gateways."""
+    peer_routes: PeerRoutes | None = None
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -120,7 +126,15 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
                 route.cluster, route_clusters, route, snapshot.is_dns_logical, snapshot.limits
             )
     settings = replace(
-        snapshot, binds=(), datacenters=(), servers=(), services=(), banner=None, exports=None
+        snapshot,
+        binds=(),
+        datacenters=(),
+        servers=(),
+        services=(),
+        banner=None,
+        exports=None,
+        stream_servers=None,
+        peer_routes=None,
     )
     for shard, services in groupby(snapshot.services, attrgetter("shard")):
         assembly.share_group(f"the shard {shard}", shard, _add_services, list(services), settings)
@@ -129,6 +143,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
     is_free = name not in routes and is_valid_sni(name)
     banner = (name, snapshot.banner.value) if snapshot.banner and is_free else None
     exported = add_exports(assembly, snapshot.exports)
+    to_peers = add_peer_routes(assembly, snapshot.peer_routes, snapshot.limits)
     assembly.add(
         "the listener",
         route_listeners,
@@ -137,6 +152,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         local_names,
         banner,
         exported,
+        to_peers,
     )
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
         assembly.add(
@@ -186,6 +202,11 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
                 has_banners=snapshot.banner is not None,
             )
             yield _with_relays(route, datacenter, snapshot)
+    if snapshot.stream_servers is not None:
+        name = stream_name(own, snapshot.trust_domain).lower()
+        yield GatewayRoute(
+            name, (name,), snapshot.stream_servers, clusters.SERVER_CONNECT_TIMEOUT_S
+        )
     if snapshot.wan_federation:
         every = server_sni(own, snapshot.domain)
         endpoints = tuple(server.endpoint for server in snapshot.servers)

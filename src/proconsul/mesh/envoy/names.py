@@ -43,6 +43,11 @@ def service_sni(
     return (f"{subset}.{name}" if subset else name).lower()
 
 
+def peer_cluster(service: str, peer: str, trust_domain: str) -> str:
+    """Returns the name of the cluster by which a sidecar calls a service in a peer's trust domain."""
+    return f"{service}.default.{peer}.external.{trust_domain}"
+
+
 def trust_domain_of(clusters: Iterable[str]) -> str:
     """Returns the trust domain in the first names of clusters, or "" unless there is exactly one."""
     matches = (_TRUST_DOMAIN.search(name[-253:]) for name in islice(clusters, 100))
@@ -84,4 +89,7 @@ def upstream_statistics(name: str, chain: CompiledDiscoveryChain) -> str:
     """Returns the prefix of the statistics of an upstream's listener, which has this name."""
     if name.startswith("prepared_query:"):
         return f"upstream.{re.sub('[.:]', '_', name)}"
+    if not chain.datacenter and (peer := next(iter((chain.targets or {}).values())).peer):
+        service, peer = (re.sub("[.:]", "_", part) for part in (chain.service_name, peer))
+        return f"upstream_peered.{service}.default.{peer}"
     return service_statistics(chain.service_name, chain.datacenter)

@@ -124,7 +124,15 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         assembly.share_group(bind.listener, key, add_clusters, service, upstream)
         hatches = upstream.config if upstream.config and upstream.is_plain else None
         is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
-        assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches, is_balanced)
+        assembly.add(
+            bind.listener,
+            _upstream_listener,
+            bind,
+            upstream.chain,
+            upstream.peers,
+            hatches,
+            is_balanced,
+        )
     if snapshot.outbound:
         add_outbound(assembly, service, snapshot.outbound)
     for path in snapshot.exposed:
@@ -257,7 +265,11 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
 
 
 def _upstream_listener(
-    bind: Bind, chain: CompiledDiscoveryChain, config: Mapping[str, Any] | None, is_balanced: bool
+    bind: Bind,
+    chain: CompiledDiscoveryChain,
+    peers: str,
+    config: Mapping[str, Any] | None,
+    is_balanced: bool,
 ) -> Part:
     settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
     if settings.text("envoy_listener_json"):
@@ -266,9 +278,9 @@ def _upstream_listener(
         host = virtual_host(chain, ["*"])
         yield routes_resource(listener.name, [host])
         proxy = http_filter(upstream_statistics(bind.name, chain), chain.protocol, listener.name)
-        listener.filter_chains.add(filters=[proxy])
+        listener.filter_chains.add(name=peers, filters=[proxy])
     else:
-        listener.filter_chains.add(filters=[upstream_tcp_filter(bind.name, chain)])
+        listener.filter_chains.add(name=peers, filters=[upstream_tcp_filter(bind.name, chain)])
     if is_balanced:
         listener.connection_balance_config.exact_balance.SetInParent()
     yield XdsResource.of(listener.name, listener)

@@ -31,6 +31,7 @@ from proconsul.util.address import is_ip
 TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
 CALLERS_SECRET = "callers"
+_PEER_ROOTS = "roots:"
 _SOCKET = "envoy.transport_sockets.tls"
 
 
@@ -113,6 +114,13 @@ def peer_secret(peer: PeerTrust) -> Part:
     yield XdsResource.of(secret.name, secret)
 
 
+def called_peer_secret(peer: PeerTrust) -> Part:
+    """Yields the secret that verifies the services of one peer. It has only that peer's own roots."""
+    secret = secret_pb2.Secret(name=_PEER_ROOTS + peer.name)
+    secret.validation_context.trusted_ca.inline_string = peer.roots_pem
+    yield XdsResource.of(secret.name, secret)
+
+
 def accepting(
     service: str, protocol: str, *, callers: CertificateValidationContext, peer: str = ""
 ) -> TransportSocket:
@@ -151,8 +159,11 @@ def calling(
     alpn: Sequence[str],
     *,
     awaits_application: bool = False,
+    peer: str = "",
 ) -> TransportSocket:
     """Returns the socket by which `service` calls one of the SPIFFE `identities`, or anybody.
+
+    With `peer`, only the roots of its `called_peer_secret` are trusted.
 
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
     That Envoy answers the first message immediately, but reads no second one before it has connected. So the
@@ -163,7 +174,8 @@ def calling(
     common = _common(service, alpn)
     if awaits_application:
         common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
-    return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called)
+    roots = _PEER_ROOTS + peer if peer else ROOTS_SECRET
+    return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called, roots)
 
 
 def calling_external(link: LinkedService, alpn: Sequence[str]) -> TransportSocket:

@@ -91,7 +91,7 @@ class Interception(Struct, frozen=True):
 
 def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
     """Adds the outbound listener of the service `source`, with its routes and clusters."""
-    filters = dict.fromkeys(outbound.ambiguous, encode(_refusal()))
+    filters = dict.fromkeys(outbound.ambiguous, _encoded(_refusal()))
     http_hosts: dict[int, dict[str, CompiledDiscoveryChain | None]] = {}
     for dialed in outbound.ambiguous:
         if not is_ip(dialed.host):
@@ -103,14 +103,14 @@ def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
         if chain.protocol in HTTP_PROTOCOLS and not is_ip(dialed.host):
             http_hosts.setdefault(dialed.port, {})[dialed.host] = chain
         else:
-            built = assembly.share(name, name, _upstream_filter, name, chain)
-            filters[dialed], routes = built or (encode(_refusal()), [])
+            built = assembly.share(name, name, _upstream_filter, name, chain, upstream.peers)
+            filters[dialed], routes = built or (_encoded(_refusal()), [])
             assembly.resources += routes
     for dialed, target in outbound.instances.items():
         name = f"passthrough~{target.names.sni}"
         assembly.add(name, _direct_cluster, name, source, target)
         statistics = service_statistics(target.service, target.names.datacenter)
-        filters[dialed] = encode(tcp_filter(statistics, name, 1))
+        filters[dialed] = _encoded(tcp_filter(statistics, name, 1))
     if is_open := not outbound.mesh_destinations_only:
         assembly.add(PASSTHROUGH, _passthrough_cluster)
     for port, hosts in http_hosts.items():
@@ -118,11 +118,18 @@ def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
     assembly.add(OUTBOUND_LISTENER, _listener, outbound.bind, filters, sorted(http_hosts), is_open)
 
 
-def _upstream_filter(name: str, chain: CompiledDiscoveryChain) -> tuple[bytes, list[XdsResource]]:
+def _encoded(proxy: Filter, name: str = "") -> bytes:
+    """Returns a filter chain that has no match yet."""
+    return encode(FilterChain(name=name, filters=[proxy]))
+
+
+def _upstream_filter(
+    name: str, chain: CompiledDiscoveryChain, peers: str
+) -> tuple[bytes, list[XdsResource]]:
     if chain.protocol not in HTTP_PROTOCOLS:
-        return encode(upstream_tcp_filter(chain.service_name, chain)), []
+        return _encoded(upstream_tcp_filter(chain.service_name, chain), peers), []
     proxy = http_filter(upstream_statistics(chain.service_name, chain), chain.protocol, name)
-    return encode(proxy), [routes_resource(name, [virtual_host(chain, ["*"])])]
+    return _encoded(proxy, peers), [routes_resource(name, [virtual_host(chain, ["*"])])]
 
 
 def _host_routes_name(port: int) -> str:
@@ -174,20 +181,22 @@ def _filter_chains(
                 match = FilterChainMatch(prefix_ranges=[_range(host)])
             else:
                 match = FilterChainMatch(server_names=[host])
-            yield _chain(port, match, Filter.FromString(proxy))
+            yield _chain(port, match, proxy)
         # Calls for a denied service must not leave the host, and calls for this listener must not loop.
         reserved = [_range(str(network)) for network in RESERVED_NETWORKS]
-        yield _chain(port, FilterChainMatch(prefix_ranges=reserved), _refusal())
+        yield _chain(port, FilterChainMatch(prefix_ranges=reserved), _encoded(_refusal()))
         if port in http_ports:
             name, alpn = _host_routes_name(port), ["http/1.1", "h2c"]
             http = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=alpn)
-            yield _chain(port, http, http_filter(f"upstream_{name}", "http", name))
+            yield _chain(port, http, _encoded(http_filter(f"upstream_{name}", "http", name)))
 
 
-def _chain(port: int, match: FilterChainMatch, proxy: Filter) -> FilterChain:
+def _chain(port: int, match: FilterChainMatch, encoded: bytes) -> FilterChain:
     if port:
         match.destination_port.value = port
-    return FilterChain(filter_chain_match=match, filters=[proxy])
+    chain = FilterChain(filter_chain_match=match)
+    chain.MergeFromString(encoded)
+    return chain
 
 
 def intercept(listener: Listener, wanted: Interception, application: str) -> None:

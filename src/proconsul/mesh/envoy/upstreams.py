@@ -47,9 +47,10 @@ PING_AFTER_S = 0.1
 
 
 class UpstreamTarget(Struct, frozen=True):
-    """The instances of a service in one datacenter, or the gateways that lead to them."""
+    """The instances of a service in one datacenter or peer, or the gateways that lead to them."""
 
     datacenter: str
+    """It is empty for a peer."""
     sni: str
     identity: str
     """The SPIFFE ID that has to answer; "" for an external service."""
@@ -60,11 +61,15 @@ class UpstreamTarget(Struct, frozen=True):
     """It replaces this target if no target is healthy. Often no agent runs the checks of external services,
     so their terminating gateways are then still tried, as in Consul."""
     aliases: tuple[str, ...] = ()
-    """The same identity in the other trusted trust domains."""
+    """Further identities that may answer, such as the same one in other trusted trust domains."""
     round_trip_ms: int = 0
     """0 if it is not known."""
     failover_id: str = ""
     """Its ID in the chain. `_stages` sets it for the targets of a resolver that fails over."""
+    peer: str = ""
+    """The peer of an imported service, as long as the peering lasts."""
+    roots: tls.PeerTrust | None = None
+    """These roots replace ours. Such a target is routed by SNI, and so shares no cluster with another."""
 
     @property
     def is_healthy(self) -> bool:
@@ -80,6 +85,15 @@ class ResolvedUpstream(Struct, frozen=True):
     config: Mapping[str, Any] | None = None
     may_detour: bool = False
     """True if calls may pass a relay, and so cross two links."""
+
+    @property
+    def peers(self) -> str:
+        """Names the peers that calls may reach. It is the name of the filter chain that accepts the calls.
+
+        Envoy keeps a connection to a removed cluster open. But when a peering is deleted, this name changes,
+        and Envoy closes the connections of a filter chain that has changed.
+        """
+        return ",".join(sorted({f"peer:{row.peer}" for row in self.targets.values() if row.peer}))
 
     @property
     def is_plain(self) -> bool:
@@ -110,11 +124,15 @@ class _Cluster(Struct, frozen=True):
     is_plain: bool
     balancer: LoadBalancer | None
     may_detour: bool
+    peer: str
 
 
 def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
     """Adds the clusters by which the service `source` calls an upstream, with their endpoints."""
     chain = upstream.chain
+    for target in upstream.targets.values():
+        if target.roots:
+            assembly.add(target.peer, tls.called_peer_secret, target.roots)
     for key, node in sorted((chain.nodes or {}).items()):
         if node.resolver is None:
             continue
@@ -187,6 +205,7 @@ def _add_stage(
         is_plain=upstream.is_plain,
         balancer=node.load_balancer or None,
         may_detour=may_detour,
+        peer=targets[0].peer if targets[0].roots else "",
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -230,7 +249,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
     if wanted.is_plain and settings.text("envoy_cluster_json"):
         cluster = parse_resource(settings, "envoy_cluster_json", Cluster)
-        socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
+        socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn, peer=wanted.peer)
         cluster.transport_socket.CopyFrom(socket)
         yield XdsResource.of(cluster.name, cluster)
         if cluster.type == Cluster.EDS:
@@ -242,7 +261,12 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     balance_cluster(cluster, wanted.balancer)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
     socket = tls.calling(
-        wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits
+        wanted.source,
+        wanted.sni,
+        wanted.identities,
+        alpn,
+        awaits_application=awaits,
+        peer=wanted.peer,
     )
     cluster.transport_socket.CopyFrom(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls

@@ -32,6 +32,7 @@ WITHOUT_PEERING = (errors.UnknownMethodError, errors.PeeringDisabledError)
 
 class _Callers(Struct, frozen=True):
     trusted: tuple[PeerTrust, ...] = ()
+    """Oldest first."""
     refused: tuple[str, ...] = ()
     """The names of the other peers."""
 
@@ -85,4 +86,4 @@ def _evaluate(bundles: list[TrustBundle], own_domains: Collection[str]) -> _Call
             partition = bundle.exported_partition.lower()
             trusted[name] = PeerTrust(name, domain, roots[domain], partition)
     refused = {go_lower(bundle.peer_name) for bundle in bundles} - trusted.keys()
-    return _Callers(tuple(trusted[name] for name in sorted(trusted)), tuple(sorted(refused)))
+    return _Callers(tuple(trusted.values()), tuple(sorted(refused)))

@@ -69,6 +69,8 @@ class Instances(Struct, frozen=True):
     """The addresses that sidecars have with the tag `virtual`, such as a cluster IP of Kubernetes."""
     dialed_directly: frozenset[str] = frozenset()
     """The hosts of the sidecars that transparent proxies may dial one by one."""
+    peer: str = ""
+    """Set if a prepared query has found the instances in a cluster peer."""
 
     @property
     def is_healthy(self) -> bool:
@@ -285,6 +287,8 @@ async def prepared_query(query: ProxyQuery, name: str, datacenter: str) -> Insta
     except QueryNotFoundError:
         return Instances(name, datacenter)
     nodes = without_ignored_checks(response.nodes or ())
+    if nodes and (peer := nodes[0].service.peer_name):
+        return Instances(response.service, "", endpoints_of(nodes, wan=True), peer=peer)
     return _instances(query, response.service, response.datacenter, nodes)
 
 
@@ -351,5 +355,12 @@ async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:
     request = ServiceSpecificRequest(service_name=catalog.CONSUL_SERVICE)
     nodes = (await query.next(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
     return tuple(
-        sorted(LocalServer(node.node.node, endpoint_of(node, wan=False)) for node in nodes)
+        sorted(
+            LocalServer(
+                node.node.node,
+                endpoint_of(node, wan=False),
+                Settings(node.service.meta).number("grpc_tls_port") or 0,
+            )
+            for node in nodes
+        )
     )

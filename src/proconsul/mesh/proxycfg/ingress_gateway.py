@@ -31,7 +31,7 @@ def ingress_gateway_snapshot(
     certified = [link for link in links if link.port in ports]
     leaf = _leaf(gateway.service, agent, certified if ports or entry.tls.enabled else None, inputs)
     permitted = destination_filter(gateway, agent, inputs)
-    collector = Upstreams(inputs, agent.datacenter, trust, shares_routes=True, permitted=permitted)
+    collector = Upstreams(inputs, agent, trust, shares_routes=True, permitted=permitted)
     upstreams, served = {}, []
     for link in links:
         with inputs.section(f"the service {link.service.name}") as section:

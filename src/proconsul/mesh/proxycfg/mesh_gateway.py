@@ -53,6 +53,7 @@ from proconsul.mesh.proxycfg.mesh_instances import (
     mesh_instances,
     shard_of,
 )
+from proconsul.mesh.proxycfg.peer_routes import collect_peer_routes, stream_servers
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
@@ -83,6 +84,8 @@ def mesh_gateway_snapshot(
     if trust is None or servers is None or datacenters is None:
         return None
     exports = yield from collect_exports(inputs, gateway.service, agent.datacenter, trust, services)
+    with inputs.section("the routes to peers") as to_peers:
+        to_peers.value = yield from collect_peer_routes(gateway, agent, trust, permitted, inputs)
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     return MeshGatewaySnapshot(
         datacenter=agent.datacenter,
@@ -97,6 +100,8 @@ def mesh_gateway_snapshot(
         is_dns_logical=is_dns_logical(gateway),
         limits=limits or None,
         exports=exports,
+        stream_servers=stream_servers(servers, inputs),
+        peer_routes=to_peers.value,
     )
 
 

@@ -39,7 +39,7 @@ def sidecar_snapshot(
     access = inputs.get(fetch.access, service, agent.default_allows)
     peers = calling_peers(inputs, trust, service) if access else ()
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
-    collector, upstreams = Upstreams(inputs, agent.datacenter, trust), []
+    collector, upstreams = Upstreams(inputs, agent, trust), []
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted, agent)
         with inputs.section(bind.listener) as upstream:
@@ -101,7 +101,8 @@ def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:
     """The name is Consul's identifier of the upstream."""
     kind = f"{PREPARED_QUERY}:" if upstream.destination_type == PREPARED_QUERY else ""
     datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
-    name = f"{kind}{upstream.destination_name}{datacenter}"
+    peer = f"?peer={upstream.destination_peer}" if upstream.destination_peer else ""
+    name = f"{kind}{upstream.destination_name}{peer or datacenter}"
     if path := upstream.local_bind_socket_path:
         return Bind(name, "", 0, path, int(upstream.local_bind_socket_mode or "0", 8))
     if upstream.local_bind_address:

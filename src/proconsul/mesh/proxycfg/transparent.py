@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,6 +13,7 @@ from proconsul.domain.catalog.types import (
     OUTBOUND_PORT,
     PERMISSIVE,
     TRANSPARENT,
+    ConnectProxyConfig,
     NodeService,
     TransparentProxyConfig,
     Upstream,
@@ -27,7 +28,7 @@ from proconsul.domain.mesh.virtual_ips import (
     ImplicitUpstream,
     ImplicitUpstreamsRequest,
 )
-from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.sidecar import UPSTREAM_HATCHES
 from proconsul.mesh.envoy.transparent import (
@@ -38,16 +39,19 @@ from proconsul.mesh.envoy.transparent import (
     Outbound,
 )
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream
-from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg import fetch, imports
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.mesh.proxycfg.upstreams import Upstreams
 from proconsul.rpc import methods
 from proconsul.util.address import is_ip
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 TAGGED_MAX, DIRECT_MAX = 32, 1024
 """Limits for the addresses from one service's registrations, because all upstreams share one listener."""
+IMPORTED_MAX = 1024
+"""The limit for the imported services in that listener. Each peer gets an equal share."""
 
 
 class _Allowed(NamedTuple):
@@ -58,6 +62,7 @@ class _Allowed(NamedTuple):
     mutual_tls_mode: str = ""
     is_from_consul: bool = False
     """True if the server lacks our query, so that Consul's queries have to be combined."""
+    peers: tuple[str, ...] = ()
 
 
 class _Claim(NamedTuple):
@@ -81,7 +86,12 @@ async def allowed_upstreams(query: ProxyQuery, service: str, gateway_mode: str) 
     except UnknownMethodError:
         query.index = 0
         return _Allowed(is_from_consul=True)
-    return _Allowed(found.upstreams, found.mesh_destinations_only, found.mutual_tls_mode)
+    return _Allowed(
+        found.upstreams,
+        found.mesh_destinations_only,
+        found.mutual_tls_mode,
+        peers=found.peers or (),
+    )
 
 
 async def intention_upstreams(query: ProxyQuery, service: str, external: bool) -> list[str]:
@@ -93,6 +103,16 @@ async def intention_upstreams(query: ProxyQuery, service: str, external: bool) -
     )
     found = await query.next(method, ServiceSpecificRequest(service_name=service))
     return sorted(row.name for row in found.services or ())
+
+
+async def importing_peers(query: ProxyQuery) -> tuple[str, ...]:
+    """Returns the peers from which servers of Consul have imported a service with a virtual IP."""
+    try:
+        found = await query.next(methods.INTERNAL_PEERED_UPSTREAMS, DCSpecificRequest())
+    except UnknownMethodError:
+        await asyncio.sleep(0 if query.value is None else fetch.UNKNOWN_KIND_S)
+        return ()
+    return tuple(sorted({row.peer for row in found.services or ()} - {""}))
 
 
 async def central_config(query: ProxyQuery, service: str) -> ServiceConfigResponse:
@@ -112,9 +132,7 @@ def _allowed(service: str, mode: str, inputs: ProxyInputs) -> _Allowed | None:
     central, mesh = inputs.get(central_config, service), inputs.get(fetch.mesh)
     if internal is None or external is None or central is None or mesh is None:
         return None
-    configs, destinations = central.configs_by_name(), inputs.get(fetch.destinations) or {}
-    if mode != central.mesh_gateway.mode:  # the sidecar's own mode wins over the defaults
-        configs[WILDCARD] = {**(configs.get(WILDCARD) or {}), "mesh_gateway": None}
+    configs, destinations = _configs(central, mode), inputs.get(fetch.destinations) or {}
     upstreams = []
     for name in sorted({*internal, *external}):
         config = configs.get(name, configs.get(WILDCARD)) or {}
@@ -126,7 +144,18 @@ def _allowed(service: str, mode: str, inputs: ProxyInputs) -> _Allowed | None:
         tuple(upstreams),
         mesh.transparent_proxy.mesh_destinations_only,
         central.mutual_tls_mode or "",
+        peers=inputs.get(importing_peers) or (),
     )
+
+
+def _configs(
+    central: ServiceConfigResponse, mode: str, peer: str = ""
+) -> dict[str, dict[str, Any] | None]:
+    """Returns the overrides for the local upstreams or for those in a peer, and under `*` the defaults."""
+    defaults = central.configs_by_name().get(WILDCARD) or {}
+    if mode != central.mesh_gateway.mode:  # the sidecar's own mode wins over the defaults
+        defaults = {**defaults, "mesh_gateway": None}
+    return central.configs_by_name(peer) | {WILDCARD: defaults}
 
 
 def collect_transparent(
@@ -143,6 +172,11 @@ def collect_transparent(
             section.value = list(_claims(implicit, collector, inputs))
         claims += section.value or ()
         yield
+    for peer in allowed.peers:  # they come last, so that a local service keeps its address
+        with inputs.section(f"the services of the peer {peer}") as section:
+            limit = IMPORTED_MAX // len(allowed.peers)
+            section.value = yield from _peer_claims(proxy, peer, limit, collector, inputs)
+        claims += section.value or ()
     targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}
     denied = {claim.dialed for claim in claims} - targets.keys()
     settings = proxy.transparent_proxy or TransparentProxyConfig()
@@ -157,15 +191,44 @@ def collect_transparent(
     return outbound, Interception(proxy.local_service_port, is_permissive, settings.dialed_directly)
 
 
+def _peer_claims(
+    proxy: ConnectProxyConfig, peer: str, limit: int, collector: Upstreams, inputs: ProxyInputs
+) -> Steps[list[_Claim]]:
+    central, mode = (
+        inputs.get(central_config, proxy.destination_service_name),
+        proxy.mesh_gateway.mode,
+    )
+    imported = inputs.get(imports.services, peer) if collector.peers.roots(peer) else None
+    if central is None or imported is None:
+        return []
+    names = sorted(name for name, found in imported.items() if found.virtual_ip)
+    if len(names) > limit:
+        part = f"each service of the peer {peer} after the first {limit}"
+        inputs.leave_out(part, "there are too many, so call it by an explicit upstream")
+    configs = {go_lower(name): row for name, row in _configs(central, mode, peer).items()}
+    claims = []
+    for name in names[:limit]:
+        wanted = Upstream(destination_name=name, destination_peer=peer)
+        wanted = merged_upstream(wanted, mode, configs.get(name, configs[WILDCARD]))
+        upstream = collector.of_peer(_without_listener_settings(wanted, inputs), imported[name])
+        claims.append(_Claim(Dialed(imported[name].virtual_ip), name, upstream, is_assigned=True))
+        yield
+    return claims
+
+
+def _without_listener_settings(wanted: Upstream, inputs: ProxyInputs) -> Upstream:
+    name, config = wanted.destination_name, dict(wanted.config or {})
+    for setting in (*UPSTREAM_HATCHES, "balance_outbound_connections"):
+        if config.pop(setting, None):
+            inputs.leave_out(f"{setting} of {name}", "it needs an upstream with a local_bind_port")
+    return replace(wanted, config=config)
+
+
 def _claims(
     implicit: ImplicitUpstream, collector: Upstreams, inputs: ProxyInputs
 ) -> Iterator[_Claim]:
     name, destination = implicit.settings.destination_name, implicit.destination
-    config = dict(implicit.settings.config or {})
-    for setting in (*UPSTREAM_HATCHES, "balance_outbound_connections"):
-        if config.pop(setting, None):
-            inputs.leave_out(f"{setting} of {name}", "it needs an upstream with a local_bind_port")
-    wanted = replace(implicit.settings, config=config)
+    wanted = _without_listener_settings(implicit.settings, inputs)
     if destination is not None:
         for address in destination.addresses or ():
             gateways = collector.of_destination(wanted, address)

@@ -15,24 +15,27 @@ from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS, cu
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.names import service_sni, trust_domain_of
+from proconsul.mesh.envoy.names import peer_cluster, service_sni, trust_domain_of
+from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.tls import Trust
 from proconsul.mesh.envoy.transparent import DirectTarget
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter, keep_all
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
+from proconsul.mesh.proxycfg.imports import ImportedService
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
-from proconsul.util.unsupported import PEERING
+from proconsul.mesh.proxycfg.peer_targets import PeerTargets
 
 
 class Upstreams:
-    """The upstreams of one proxy in `datacenter`."""
+    """The upstreams of one proxy."""
 
     def __init__(
         self,
         inputs: ProxyInputs,
-        datacenter: str,
+        agent: ProxyEnvironment,
         trust: Trust,
         *,
         shares_routes: bool = False,
@@ -40,11 +43,12 @@ class Upstreams:
     ) -> None:
         """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
         self._shares_routes, self._permitted = shares_routes, permitted
-        self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust.domain
+        self._inputs, self._datacenter, self._trust_domain = inputs, agent.datacenter, trust.domain
+        self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
         self._naming_domain = inputs.naming_domain(trust.domain)
         self._owners: dict[str, str] = {}
-        """The service that each cluster leads to, by the cluster's name."""
+        """The service that each cluster leads to, or its settings if that is in a peer, by its name."""
         self._query_overrides: dict[str, DiscoveryChainRequest] = {}
         """The settings of the first upstream for each prepared query, by the name of its cluster."""
 
@@ -53,6 +57,9 @@ class Upstreams:
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
+        if peer := wanted.destination_peer:
+            found = self.peers.service(peer, wanted.destination_name)
+            return self.of_peer(wanted, found, default_mode)
         chain = self._inputs.get(
             fetch.chain, wanted.destination_name, overrides, self._shares_routes
         )
@@ -60,11 +67,12 @@ class Upstreams:
             return None
         targets, renamed = {}, {}
         for key, target in (chain.targets or {}).items():
-            if target.peer:  # the local service of that name must not get its calls
-                name = f"{target.service}.{DEFAULT_NAMESPACE}.{target.peer}.external.{self._naming_domain}"
-                targets[key] = UpstreamTarget(target.peer, name, name, (), is_routed_by_sni=True)
-                renamed[key] = replace(target, name=name)
-                self._inputs.leave_out(f"the target {key}", PEERING)
+            if target.peer:
+                imported = self.peers.service(target.peer, target.service)
+                targets[key] = self.peers.target(
+                    target.peer, target.service, imported, target.mesh_gateway.mode
+                )
+                renamed[key] = replace(target, name=self._peer_cluster(chain, key, targets[key]))
                 continue
             found = self._inputs.get(
                 fetch.instances, target.service, target.datacenter, target.subset, True
@@ -83,6 +91,42 @@ class Upstreams:
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
         return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(targets))
+
+    def of_peer(
+        self, wanted: catalog.Upstream, found: ImportedService, default_mode: str = ""
+    ) -> ResolvedUpstream:
+        """An imported service becomes a chain with one target, since only the peer's entries route it."""
+        name, peer = wanted.destination_name, wanted.destination_peer or ""
+        overrides = overrides_of(wanted, self._datacenter, default_mode)
+        if found.names and not overrides.override_protocol:
+            overrides = replace(overrides, override_protocol=found.names.protocol)
+        gateway = overrides.override_mesh_gateway
+        target = chains.DiscoveryTarget(service=name, peer=peer, mesh_gateway=gateway)
+        chain, resolved = (
+            _chain_to(target, overrides),
+            self.peers.target(peer, name, found, gateway.mode),
+        )
+        named = replace(target, name=self._peer_cluster(chain, name, resolved))
+        return ResolvedUpstream(
+            replace(chain, targets={name: named}), {name: resolved}, wanted.config
+        )
+
+    def _peer_cluster(
+        self, chain: chains.CompiledDiscoveryChain, key: str, resolved: UpstreamTarget
+    ) -> str:
+        """Returns Consul's name, unless another upstream has it for a cluster that works differently."""
+        target, domain = (chain.targets or {})[key], resolved.roots and resolved.roots.domain
+        name = peer_cluster(target.service, target.peer or "", domain or "unknown")
+        if (
+            node := (chain.nodes or {}).get(f"{chains.RESOLVER}:{key}")
+            or (chain.nodes or {}).get(key)
+        ) is None:
+            return name  # a failover target has no cluster of this name
+        failover = node.resolver and node.resolver.failover
+        settings = repr((chain.protocol, target.mesh_gateway.mode == "local", failover))
+        if self._owners.setdefault(name, settings) == settings:
+            return name
+        return f"{digest_of(settings.encode(errors='replace'), 4)}~{name}"
 
     def local_instances(self, service: str) -> fetch.Instances:
         """Returns the proxies in this datacenter that accept calls for a service."""
@@ -134,7 +178,16 @@ class Upstreams:
         if self._query_overrides.setdefault(cluster, overrides) != overrides:
             digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
         chain = replace(_chain_to(target, overrides), customization_hash=digest)
-        if (found := self._inputs.get(fetch.prepared_query, name, datacenter)) is not None:
+        found = self._inputs.get(fetch.prepared_query, name, datacenter)
+        if found is not None and found.peer:
+            selected = {(row.host, row.port) for row in found.endpoints}
+            imported, mode = (
+                self.peers.service(found.peer, found.service),
+                mode or self._configured_mode(found),
+            )
+            resolved = self.peers.target(found.peer, found.service, imported, mode, selected)
+            return ResolvedUpstream(chain, {name: resolved}, wanted.config)
+        if found is not None:
             target = chains.DiscoveryTarget(
                 service=found.service,
                 datacenter=found.datacenter,
@@ -146,7 +199,8 @@ class Upstreams:
 
     def _may_detour(self, targets: dict[str, UpstreamTarget]) -> bool:
         remote = {row.datacenter for row in targets.values() if row.is_routed_by_sni} - {
-            self._datacenter
+            self._datacenter,
+            "",
         }
         if not remote:
             return False

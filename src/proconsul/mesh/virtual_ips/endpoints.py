@@ -6,6 +6,9 @@ from collections.abc import Iterator
 from functools import partial
 from ipaddress import IPv4Address
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from proconsul.acl.filtering import AclFilter
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.catalog.bounds import long_name
@@ -71,8 +74,13 @@ class VirtualIPs:
             names = list(filter(authorizer.service_read, names))
             found = store.config_entries.read(partial(self._describe, request, names))
             addresses = store.virtual_ips_version(names)
-            watch = watch.merged(found.watch, addresses.watch)
-            return QueryResult(max(index, found.index, addresses.index), found.value, watch)
+            bundles = store.peerings.bundles()
+            peers = tuple(row.peer_name for row in bundles.value if authorizer.service_write_any())
+            return QueryResult(
+                max(index, found.index, addresses.index, bundles.index),
+                replace(found.value, peers=peers or UNSET),
+                watch.merged(found.watch, addresses.watch, bundles.watch),
+            )
 
         return await self._scanner.scan("Of", request, call, query, until_changed=True)
 

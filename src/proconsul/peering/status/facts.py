@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CONNECT_PROXY, connect_target
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.config_entries import kinds
@@ -19,7 +20,6 @@ from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
 from proconsul.peering.tracker import Failure, StreamRecord
-from proconsul.domain.base import ReportRecord
 from proconsul.pki.certificates import facts_of
 from proconsul.state.export_graph import chain_problem, routed_names
 from proconsul.state.store import Store

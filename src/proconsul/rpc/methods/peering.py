@@ -23,6 +23,7 @@ PEERING_TRUST_BUNDLES = Method("Peering.TrustBundleListByService",
     pr.ServiceBundlesQuery, pr.IndexedTrustBundles, timer="consul.peering.trust_bundle_list_by_service")
 
 INTERNAL_PEERED_UPSTREAMS = Method("Internal.PeeredUpstreams", o.DCSpecificRequest, pr.IndexedPeeredServices)
+INTERNAL_DIALED_PEERINGS = Method("Internal.DialedPeerings", pr.ServiceBundlesQuery, pr.IndexedPeerings)
 INTERNAL_EXPORTED_SERVICES = Method("Internal.ExportedPeeredServices",
     o.DCSpecificRequest, pr.IndexedExportedServices)
 INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",

@@ -102,7 +102,9 @@ def test_our_resolver_redirects_and_fails_over_to_a_peer_but_does_not_route_its_
     mesh.intend("api", ("web", "", "allow"))
     mesh.server.configure("service-resolver", "api", Redirect={"Peer": "acme"})
     assert mesh.outcome() == AT_BEST
-    mesh.server.configure("service-resolver", "api", Failover={"*": {"Targets": [{"Peer": "acme"}]}})
+    mesh.server.configure(
+        "service-resolver", "api", Failover={"*": {"Targets": [{"Peer": "acme"}]}}
+    )
     assert mesh.outcome() == "works"
     mesh.server.sidecar("api", status="critical")
     assert [path.role for path in mesh.why().paths] == ["skipped", "used"]
@@ -117,14 +119,18 @@ def test_a_transparent_proxy_reaches_every_imported_service(mesh: Mesh) -> None:
     assert mesh.outcome(upstream_peer="acme") == AT_BEST
 
 
-def test_a_call_from_a_peer_needs_an_export_our_gateway_and_an_intention_with_peer(mesh: Mesh) -> None:
+def test_a_call_from_a_peer_needs_an_export_our_gateway_and_an_intention_with_peer(
+    mesh: Mesh,
+) -> None:
     mesh.intend("api", ("web", "", "allow"), ("*", "", "allow"))
     assert mesh.outcome(source_peer="acme") == "fails at export: not-exported"
     mesh.export("api")
     assert mesh.outcome(source_peer="acme") == "fails at local-gateway: no-gateway"
     mesh.gateway()
     assert mesh.outcome(source_peer="acme") == "fails at intention: denied-by-default"
-    assert '{"Name": "web", "Peer": "acme", "Action": "allow"}' in mesh.remedy_of(source_peer="acme")
+    assert '{"Name": "web", "Peer": "acme", "Action": "allow"}' in mesh.remedy_of(
+        source_peer="acme"
+    )
     mesh.intend("api", ("web", "", "deny"), ("web", "acme", "allow"))
     mesh.server.sidecar("web", status="critical")
     assert mesh.outcome(source_peer="acme") == "works"
@@ -136,7 +142,9 @@ def test_the_intentions_for_a_peer_are_evaluated_as_by_its_proxies(mesh: Mesh) -
     mesh.gateway()
     sources = [("web", "acme"), ("*", "acme"), ("web", "")]
     for *actions, for_all in product(("", "allow", "deny"), repeat=len(sources) + 1):
-        rows = [(*source, action) for source, action in zip(sources, actions, strict=True) if action]
+        rows = [
+            (*source, action) for source, action in zip(sources, actions, strict=True) if action
+        ]
         mesh.intend("api", ("web", "other", "allow"), *rows)
         mesh.intend("*", ("web", "acme" if for_all else "other", for_all or "allow"))
         intentions = run_to_completion(mesh.server.store.intentions.all()).value.all

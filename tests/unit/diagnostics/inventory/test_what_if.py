@@ -273,7 +273,9 @@ def imported_api(federation: Federation) -> None:
     """dc3 imports the `api` of acme, and has one of its own."""
     federation.service("dc3", "api")
     proxy = catalog.ConnectProxyConfig("api")
-    federation.register("dc3", "p", "far", kind=catalog.CONNECT_PROXY, proxy=proxy, peer_name="acme")
+    federation.register(
+        "dc3", "p", "far", kind=catalog.CONNECT_PROXY, proxy=proxy, peer_name="acme"
+    )
 
 
 def test_a_call_to_a_peer_is_not_one_to_our_service_of_that_name() -> None:

@@ -117,7 +117,7 @@ async def test_a_target_in_a_peer_never_leads_to_the_local_service(agent: Agent)
     )
     seen = agent.serve(SIDECAR)
     await settle()
-    assert "db.default.other.external.t.consul" in seen[-1].of_type(CLUSTER)
+    assert "db.default.other.external.unknown" in seen[-1].of_type(CLUSTER)
     assert not [name for name, _ in agent.servers.calls if str(name).startswith("db.")]
 
 

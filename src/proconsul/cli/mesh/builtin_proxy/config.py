@@ -60,6 +60,8 @@ def from_registration(service: Mapping[str, Any]) -> ProxyConfig:
     sockets = (upstream.get("LocalBindSocketPath") for upstream in proxy.get("Upstreams") or ())
     if proxy.get("LocalServiceSocketPath") or any(sockets):
         raise CommandError("the built-in proxy has no Unix sockets: use ports, or `connect envoy`")
+    if any(upstream.get("DestinationPeer") for upstream in proxy.get("Upstreams") or ()):
+        raise CommandError("the built-in proxy cannot call a cluster peer: use `connect envoy`")
     settings = Settings(proxy.get("Config"))
     host = settings.text("bind_address") or service.get("Address") or ANY_ADDRESS
     public = Public(

@@ -77,6 +77,12 @@ class Outbound:
         if self._config.kind == PREPARED_QUERY:
             response = client.get(f"/v1/query/{name}/execute", query | {"connect": "true"})
             name, rows = response["Service"], response["Nodes"]
+            if any(row["Service"].get("PeerName") for row in rows or ()):
+                log.error(
+                    "the query %s has failed over to a peer, which only Envoy can call",
+                    self._config.name,
+                )
+                return []
         else:
             rows = client.get(f"/v1/health/connect/{name}", query | {"passing": "1"})
         return [_instance(name, row) for row in rows or ()]

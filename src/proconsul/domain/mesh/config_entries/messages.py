@@ -343,12 +343,13 @@ class _ServiceConfigBody(QueryMeta, frozen=True, gc=False):
 class ServiceConfigResponse(_ServiceConfigBody, SelfMarshalled, frozen=True, gc=False):
     """The settings of a service's proxy and its upstreams, as config entries define them."""
 
-    def configs_by_name(self) -> dict[str, dict[str, Any] | None]:
-        """Returns the settings of the upstreams, except for those of cluster peers."""
+    def configs_by_name(self, peer: str = "") -> dict[str, dict[str, Any] | None]:
+        """Returns the settings of the local upstreams, or of those in one peer."""
         if not isinstance(self.upstream_configs, list):
-            return {row.upstream.id: row.config for row in self.upstream_id_configs or ()}
-        local = (row for row in self.upstream_configs if not row.upstream.peer)
-        return {row.upstream.service_name.name: row.config for row in local}
+            rows = () if peer else self.upstream_id_configs
+            return {row.upstream.id: row.config for row in rows or ()}
+        own = (row for row in self.upstream_configs if row.upstream.peer == peer)
+        return {row.upstream.service_name.name: row.config for row in own}
 
     @override
     def to_wire(self) -> bytes:

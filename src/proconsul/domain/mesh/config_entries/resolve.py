@@ -7,6 +7,7 @@ the server itself, then computes the `merged` registration.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import cache
 from typing import Any, TypeAlias
 
 from msgspec import UNSET, UnsetType
@@ -39,6 +40,7 @@ from proconsul.util.gocase import go_lower
 Find: TypeAlias = Callable[[str, str], Any]
 """Returns the config entry with a kind and a name, or None."""
 
+_PeerAndName: TypeAlias = tuple[str, str]
 _SERVICE = ("", "service")
 """Types of upstreams that are services. Config entries have no settings for prepared queries."""
 _MERGE_DEPTH_MAX = 64
@@ -53,15 +55,17 @@ def request_for(service: NodeService) -> ServiceConfigRequest:
     """Returns the request for the settings of a sidecar or a gateway."""
     proxy = service.proxy
     upstreams = [
-        ServiceId(upstream.destination_name)
+        PeeredServiceName(ServiceName(upstream.destination_name), upstream.destination_peer or "")
         for upstream in proxy.upstreams or ()
         if upstream.destination_type in _SERVICE
     ]
+    # The older form of the request and its response cannot name a peer.
+    has_peers = any(row.peer for row in upstreams)
+    ids = [] if has_peers else [ServiceId(row.service_name.name) for row in upstreams]
     return ServiceConfigRequest(
         name=proxy.destination_service_name or service.service,
-        upstream_ids=upstreams or None,
-        upstream_service_names=[PeeredServiceName(ServiceName(row.id)) for row in upstreams]
-        or UNSET,
+        upstream_ids=ids or None,
+        upstream_service_names=upstreams or UNSET,
         mesh_gateway=proxy.mesh_gateway if proxy.mesh_gateway.mode else UNSET,
     )
 
@@ -80,7 +84,9 @@ def resolve(request: ServiceConfigRequest, find: Find) -> ServiceConfigResponse:
             destination=service.destination or UNSET,
             meta=service.meta,
         )
-    upstreams = _upstream_configs(request, central, protocol, find)
+    names = [row.id for row in request.upstream_ids or ()] or request.upstreams or ()
+    configs = _upstream_configs(request, [("", name) for name in names], central, protocol, find)
+    upstreams = {name: config for (_, name), config in configs.items()}
     if request.upstream_ids:
         by_id = [UpstreamConfig(ServiceId(name), config) for name, config in upstreams.items()]
         return replace(settings, upstream_id_configs=by_id or None)
@@ -137,10 +143,10 @@ def _named_configs(
     asked = request.upstream_service_names or ()
     if not asked and TRANSPARENT not in (request.mode, settings.mode):
         return []
-    names = [row.service_name.name for row in asked if not row.peer]
-    names += (override.name for override in central.overrides or ())
-    configs = _upstream_configs(replace(request, upstreams=names), central, global_protocol, find)
-    configs |= _upstream_configs(replace(request, upstreams=[c.WILDCARD]), central, None, find)
+    names, others = [(row.peer, row.service_name.name) for row in asked], ("", c.WILDCARD)
+    names += ((override.peer or "", override.name) for override in central.overrides or ())
+    configs = _upstream_configs(request, names, central, global_protocol, find)
+    configs |= _upstream_configs(request, [others], central, None, find)
     mode = (request.mesh_gateway and request.mesh_gateway.mode) or settings.mesh_gateway.mode
     common = {"mesh_gateway": {"mode": mode}} if mode else {}
     if problem := too_long(
@@ -148,38 +154,37 @@ def _named_configs(
     ):
         raise DomainError(problem)
     return [
-        NamedUpstreamConfig(PeeredServiceName(ServiceName(name)), config)
-        for name in dict.fromkeys((*names, c.WILDCARD))
-        if (config := common | configs.get(name, {}))
+        NamedUpstreamConfig(PeeredServiceName(ServiceName(name), peer), config)
+        for peer, name in dict.fromkeys((*names, others))
+        if (config := common | configs.get((peer, name), {}))
     ]
 
 
 def _upstream_configs(
-    request: ServiceConfigRequest, central: UpstreamConfiguration, global_protocol: Any, find: Find
-) -> dict[str, dict[str, Any]]:
+    request: ServiceConfigRequest,
+    names: Iterable[_PeerAndName],
+    central: UpstreamConfiguration,
+    global_protocol: Any,
+    find: Find,
+) -> dict[_PeerAndName, dict[str, Any]]:
     """An override wins over the caller's defaults, and these win over the protocol of the destination."""
-    names = [row.id for row in request.upstream_ids or ()] or request.upstreams or ()
     defaults = as_config(central.defaults) if central.defaults else {}
     if request.mesh_gateway and request.mesh_gateway.mode:
         defaults.pop("mesh_gateway", None)  # the proxy's own mode yields only to an override
-    overrides = {
-        go_lower(override.name): override
-        for override in central.overrides or ()
-        if not override.peer
-    }
+    overrides = {override.key: override for override in central.overrides or ()}
     configs, chars = {}, 0
-    for name in dict.fromkeys(names):
+    for peer, name in dict.fromkeys(names):
         config = defaults
-        if override := overrides.get(go_lower(name)):
+        if override := overrides.get((go_lower(peer), go_lower(name))):
             config = defaults | as_config(replace(override, name=""))
         chars += size_of(config).chars if config else 0
         if problem := too_long("UpstreamConfig in all upstreams", chars, REPEATED_BYTES_MAX):
             raise DomainError(problem)
-        destination = find(c.SERVICE_DEFAULTS, name)
+        destination = None if peer else find(c.SERVICE_DEFAULTS, name)
         if (protocol := (destination and destination.protocol) or global_protocol) is not None:
             config = {"protocol": protocol} | config
         if config:
-            configs[name] = config
+            configs[peer, name] = config
     return configs
 
 
@@ -189,11 +194,12 @@ def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> Node
         return service
     proxy = service.proxy
     mode = proxy.mesh_gateway.mode or defaults.mesh_gateway.mode
-    by_name = defaults.configs_by_name()
+    by_name = cache(defaults.configs_by_name)
     upstreams = proxy.upstreams
     if upstreams:
         upstreams = [
-            merged_upstream(up, mode, by_name.get(up.destination_name)) for up in upstreams
+            merged_upstream(up, mode, by_name(up.destination_peer or "").get(up.destination_name))
+            for up in upstreams
         ]
     expose = replace(
         proxy.expose,
@@ -241,6 +247,8 @@ def merged_upstream(up: Upstream, mode: str, config: dict[str, Any] | None) -> U
     if up.destination_type not in _SERVICE:
         return up
     config = dict(config or {})
+    if up.destination_peer:  # the peer announces it, and local entries describe local services
+        config.pop("protocol", None)
     if isinstance(central := config.pop("mesh_gateway", None), dict):
         mode = central.get("mode") or central.get("Mode") or mode
     for block in ("limits", "passive_health_check"):  # 0 is a value in them, so they are not filled

@@ -12,7 +12,7 @@ from typing_extensions import override
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import DurationString, LaterDuration
-from proconsul.domain.fields import Kept, Later, Tag
+from proconsul.domain.fields import Later, Tag
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
@@ -40,7 +40,7 @@ class ServiceResolverRedirect(GoStruct, frozen=True, gc=False):
     service_subset: str = ""
     namespace: str = ""
     datacenter: str = ""
-    peer: Kept[str] = UNSET
+    peer: Later[str] = UNSET
 
 
 class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
@@ -53,9 +53,9 @@ class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
     targets: Later[list[ServiceResolverRedirect]] = UNSET
 
     def alternatives(self) -> list[ServiceResolverRedirect]:
-        """Returns the targets in order, in whichever form they were given. Peers are left out."""
+        """Returns the targets in order, in whichever form they were given."""
         if self.targets:
-            return [target for target in self.targets if not target.peer]
+            return self.targets
         return [
             ServiceResolverRedirect(self.service, self.service_subset, self.namespace, datacenter)
             for datacenter in self.datacenters or ("",)
@@ -112,6 +112,7 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
         for target in self._targets():
             yield "Service", target.service
             yield "Namespace", target.namespace
+            yield "Peer", getattr(target, "peer", "") or ""
         yield "Datacenter", self.redirect.datacenter if self.redirect else ""
         for failover in (self.failover or {}).values():
             yield from (("Datacenters", name) for name in failover.datacenters or ())
@@ -128,13 +129,18 @@ def _redirect_problems(
 ) -> Iterator[str]:
     if entry.failover:
         yield "Redirect and Failover cannot both be set"
-    if not (to.service or to.service_subset or to.namespace or to.datacenter):
+    if not (to.service or to.service_subset or to.namespace or to.datacenter or to.peer):
         yield "Redirect is empty"
+    if to.peer and (to.service_subset or to.datacenter):
+        other = "ServiceSubset" if to.service_subset else "Datacenter"
+        yield f"Redirect.Peer cannot be set with Redirect.{other}"
     if not to.service:
         if to.service_subset:
             yield "Redirect.ServiceSubset defined without Redirect.Service"
         if to.namespace:
             yield "Redirect.Namespace defined without Redirect.Service"
+        if to.peer:
+            yield "Redirect.Peer defined without Redirect.Service"
     elif to.service == entry.name:
         subset = to.service_subset
         if subset and subset not in (entry.subsets or {}):
@@ -168,6 +174,9 @@ def _failover_problems(
             yield f"{bad}: Targets cannot be set with {name}"
     for at, target in enumerate(to.targets or ()):
         wanted = target.service_subset
+        if target.peer and (wanted or target.datacenter):
+            other = "ServiceSubset" if wanted else "Datacenter"
+            yield f"{bad}.Targets[{at}]: Peer cannot be set with {other}"
         if wanted and target.service in ("", entry.name) and wanted not in subsets:
             yield (
                 f"{bad}.Targets[{at}]: ServiceSubset {quote(wanted)} is not a valid subset "

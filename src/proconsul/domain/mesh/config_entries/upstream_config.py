@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.types import MeshGatewayConfig
-from proconsul.domain.fields import Kept, Tag, declared_fields
+from proconsul.domain.fields import Later, Tag, declared_fields
 from proconsul.domain.mesh.config_entries.entry import WILDCARD
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
@@ -26,7 +26,7 @@ def as_config(struct: GoStruct) -> dict[str, Any]:
     return {
         member.config_name: as_config(value) if isinstance(value, GoStruct) else value
         for member in declared_fields(type(struct))
-        if (value := getattr(struct, member.name)) != member.default and Tag.KEPT not in member.tags
+        if (value := getattr(struct, member.name)) != member.default and member.name != "peer"
     }
 
 
@@ -84,7 +84,12 @@ class UpstreamSettings(GoStruct, frozen=True, gc=False):
     passive_health_check: PassiveHealthCheck | None = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     balance_outbound_connections: str = ""
-    peer: Kept[str] = UNSET
+    peer: Later[str] = UNSET
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The peer and the name of the upstream, in lower case."""
+        return go_lower(self.peer or ""), go_lower(self.name)
 
     def normalize(self) -> Self:
         timeout_ms = max(self.connect_timeout_ms, 0)
@@ -121,12 +126,14 @@ class UpstreamConfiguration(GoStruct, frozen=True, gc=False):
                 yield prefix + "Name is required"
             if override.name == WILDCARD:
                 yield prefix + "Wildcard name is not supported, use Defaults"
-            if go_lower(override.name) in names:
+            if override.key in names:
                 yield prefix + "it occurs twice, so merge the two"
-            names.add(go_lower(override.name))
+            names.add(override.key)
             yield from (prefix + problem for problem in override.problems())
         if self.defaults is not None:
             prefix = "error in upstream defaults: "
             if self.defaults.name:
                 yield prefix + "Name must be empty"
+            if self.defaults.peer:
+                yield prefix + "Peer must be empty"
             yield from (prefix + problem for problem in self.defaults.problems())

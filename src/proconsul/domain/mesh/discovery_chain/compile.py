@@ -224,7 +224,7 @@ def _shown_target(
         round_trip_ms=target.neighbor.round_trip_ms if target.neighbor else UNSET,
     )
     if target.peer:
-        return replace(shown, peer=target.peer, datacenter="", external=False, sni="", name="")
+        shown = replace(shown, peer=target.peer, sni="", name="")
     if not request.partition:
         return shown
     layers = () if external_sni else (entries.service(target.service), entries.proxy)
@@ -241,7 +241,7 @@ def _shown_target(
 
 def _external_sni(target: Target, entries: t.ChainEntries) -> str:
     defaults = entries.service(target.service)
-    return "" if defaults is None else defaults.external_sni
+    return "" if defaults is None or target.peer else defaults.external_sni
 
 
 def _gateway_mode(target: Target, request: t.CompileRequest, entries: t.ChainEntries) -> str | None:

@@ -74,7 +74,7 @@ class Target:
         peer: str = "",
     ) -> None:
         self.service, self.subset, self.partition = service, subset, partition
-        self.namespace, self.datacenter, self.peer = namespace, datacenter, peer
+        self.namespace, self.datacenter, self.peer = namespace, "" if peer else datacenter, peer
         self.neighbor: Neighbor | None = None
         """Only set if a `service-failover` entry has added the target."""
         place = f"external.{peer}" if peer else datacenter

@@ -108,7 +108,7 @@ class DiscoveryTarget(GoStruct, frozen=True, gc=False):
     """Only set for the targets that a `service-failover` entry has added."""
     partition: Later[str] = UNSET
     peer: Later[str] = UNSET
-    """Only Consul's servers set it. Such a target has no datacenter, SNI or name."""
+    """A target in a peer has no datacenter, SNI or name. Proxies learn these from the imported service."""
     connect_timeout_ns: LaterDuration = UNSET
     transparent_proxy: Later[TransparentProxyConfig] = UNSET
 
