@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Any
 from uuid import uuid4
 
+from proconsul.testing import peers
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.mesh import Json, Mesh, upstream
 from proconsul.testing.datacenters.spec import GRPC_PORT, HTTP_PORT
@@ -124,9 +125,10 @@ class Pair:
 @contextmanager
 def peered_clusters(worlds: Worlds, east: WorldSpec, west: WorldSpec) -> Iterator[Pair]:
     """Starts and peers two clusters. Only the gateways' ports are open between them."""
+    peers.namespaces()
     first = NetnsNetwork()
     second = NetnsNetwork(beside=first)
-    with worlds(east, first, ready_s=0) as one, worlds(west, second, ready_s=0) as other:
+    with worlds(east, first) as one, worlds(west, second) as other:
         pair = Pair(Cluster(one, "west"), Cluster(other, "east"))
         for network, world in ((first, one), (second, other)):
             network.close_firewall()
