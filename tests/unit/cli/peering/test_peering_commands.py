@@ -1,0 +1,77 @@
+"""The commands for peers send the right requests, and print nothing that controls a terminal."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from proconsul.cli.main import main
+from tests.unit.cli.cli_support import Agent, fake_agent
+
+Output = pytest.CaptureFixture[str]
+ENTRY = "/v1/config/exported-services/default"
+EVIL = "evil\x1b[2J\x9b\r"
+
+
+@pytest.fixture
+def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
+    with fake_agent(monkeypatch) as agent:
+        yield agent
+
+
+def test_a_token_is_read_from_a_file_and_sent_to_the_chosen_datacenter(
+    agent: Agent, tmp_path: Path
+) -> None:
+    (file := tmp_path / "token").write_text("abc\n")
+    line = f"peering establish -name acme -peering-token @{file} -meta a=b -datacenter dc2"
+    assert main(line.split()) == 0
+    ((_, target, body, _),) = agent.requests
+    assert target == "/v1/peering/establish?dc=dc2"
+    assert json.loads(body) == {"PeerName": "acme", "PeeringToken": "abc", "Meta": {"a": "b"}}
+
+
+def test_an_export_keeps_the_other_consumers_and_detects_a_concurrent_change(
+    agent: Agent, capsys: Output
+) -> None:
+    db, web = ({"Name": name, "Consumers": [{"Peer": "a"}]} for name in ("db", "web"))
+    agent.responses[ENTRY] = 200, {"Services": [db, web], "ModifyIndex": 7}
+    agent.responses["/v1/config"] = 200, False
+    assert main(["services", "export", "-name", "web", "-consumer-peers", "b,a,b"]) == 1
+    _, target, body, _ = agent.requests[-1]
+    assert target == "/v1/config?cas=7"
+    assert json.loads(body)["Services"] == [db, web | {"Consumers": [{"Peer": "a"}, {"Peer": "b"}]}]
+    assert "changed during update" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "peering read -name a",
+        "peering read -name a -format json",
+        "peering list",
+        "peering exported-services -name a",
+        "peering establish -name a -peering-token t",
+        "services imported-services",
+    ],
+)
+def test_the_strings_of_a_peer_cannot_control_the_terminal(
+    agent: Agent, capsys: Output, line: str
+) -> None:
+    status = dict.fromkeys(("LastHeartbeat", "LastSend", "LastReceive", "ImportedServices"))
+    peering = {
+        "Name": "a", "State": "ACTIVE", "Meta": {"k": EVIL}, "PeerServerName": EVIL, "CreateIndex": 1,
+        "PeerServerAddresses": [EVIL], "StreamStatus": status | {"ExportedServices": [EVIL]}, "ModifyIndex": 1,
+    }  # fmt: skip
+    agent.responses = {
+        "/v1/peering/a": (200, peering),
+        "/v1/peerings": (200, [peering]),
+        "/v1/peering/establish": (500, EVIL),
+        "/v1/imported-services": (200, [{"Service": EVIL, "SourcePeer": "a"}]),
+    }
+    main(line.split())
+    printed = "".join(capsys.readouterr()).replace("\n", "")
+    assert "evil" in printed
+    assert printed.isprintable()
