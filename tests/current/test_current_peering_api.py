@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import time
 from base64 import b64decode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import aclosing, closing
+from functools import partial
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from proconsul.domain.base import decode, encode
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
+from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.table import Method
+from proconsul.telemetry.metrics import Metrics
 from tests.current.roles_support import PROGRAMS, command_of
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import AgentProcess, Agents, until
@@ -68,7 +79,9 @@ class Cluster:
         command, joins = command_of(other(program)), [self.leader.address]
         # As the only server, the leader gets all calls of the client. Later tests add the follower.
         self.client = agents.client(command, f"{program}-c1", self.leader, **acls(agent=MASTER))
-        self._follower = agents.make(command, f"{program}-s2", server=True, retry_join=joins, **common)
+        self._follower = agents.make(
+            command, f"{program}-s2", server=True, retry_join=joins, **common
+        )
         self._has_follower = False
 
     def agent(self, role: str) -> AgentProcess:
@@ -100,10 +113,12 @@ def transcript(agent: AgentProcess) -> list[tuple[str, int, str]]:
     for token in ("", MASTER):
         for method, path, body in REQUESTS:
             status, _, text = call(agent, method, f"/v1/{path}", body, token=token)
-            if '"PeeringToken"' in text:
+            if (status, path) == (200, "peering/token"):
                 text = b64decode(json.loads(text)["PeeringToken"]).decode()
             text = masked(text).replace(',"<ip>:8503"', "").strip()
-            if token or "establish" not in path:  # we decode a peering token only for a caller who may use it
+            if (
+                token or "establish" not in path
+            ):  # we decode a peering token only for a caller who may use it
                 lines.append((f"{method} {path} {body}", status, text))
     return lines
 
@@ -129,16 +144,67 @@ def test_active_peerings_look_alike_in_json_and_to_both_commands(
     shown = []
     for acceptor, dialer in (leaders, leaders[::-1]):
         body = peer(acceptor, dialer)
-        shown.append([masked(call(side, "GET", "/v1/peerings")[2]).strip() for side in (acceptor, dialer)])
-        for line in ("list", "list -format json", "read -name p", "read -name p -format json", "read -name x"):
+        shown.append(
+            [masked(call(side, "GET", "/v1/peerings")[2]).strip() for side in (acceptor, dialer)]
+        )
+        for line in (
+            "list",
+            "list -format json",
+            "read -name p",
+            "read -name p -format json",
+            "read -name x",
+        ):
             theirs, ours = (
-                masked(str(dialer.cli(command_of(program), "peering", *line.split(), f"-token={MASTER}")))
+                masked(
+                    str(
+                        dialer.cli(
+                            command_of(program), "peering", *line.split(), f"-token={MASTER}"
+                        )
+                    )
+                )
                 for program in PROGRAMS
             )
             assert ours.replace("\\n", "") == theirs.replace("\\n", "")
         status, _, text = call(dialer, "POST", "/v1/peering/establish", body)
         assert (status, text.partition(":")[0]) == (403, "a new peering token must be generated")
     assert shown[0] == shown[1]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+async def test_proxies_get_trust_bundles_by_grpc_on_one_connection(
+    clusters: dict[str, Cluster], program: str
+) -> None:
+    server, remote, metrics = clusters[program].leader, clusters[other(program)].leader, Metrics()
+    await asyncio.to_thread(peer, remote, server)
+    roots = await asyncio.to_thread(call_json, remote, "GET", "/v1/connect/ca/roots")
+    to, dialer = (
+        Destination("dc1", server.name, (server.address, 8300)),
+        DirectDialer(None, "consul"),
+    )
+    dialer.dial = dial = AsyncMock(wraps=dialer.dial)  # type: ignore[method-assign]
+    async with aclosing(ConnectionPool(dialer, metrics, peers_by_grpc=lambda _: True)) as pool:
+
+        async def read(method: Method, **fields: Any) -> Any:
+            body, deadline = (
+                encode(method.request(**fields)),
+                asyncio.get_running_loop().time() + 50,
+            )
+            return decode(await pool.rpc(to, method.name, body, deadline), method.response)
+
+        one = await read(methods.PEERING_TRUST_BUNDLE, token=MASTER, name="p", allow_stale=True)
+        assert one.bundle.trust_domain == roots["TrustDomain"]
+        gateway = partial(
+            read, methods.PEERING_TRUST_BUNDLES, service_name="gw", kind="mesh-gateway"
+        )
+        with pytest.raises(PermissionDeniedError):
+            await gateway()
+        found = await gateway(token=MASTER)
+        assert found.bundles == [one.bundle]
+        waiting = asyncio.create_task(gateway(token=MASTER, min_query_index=found.index))
+        assert not (await asyncio.wait([waiting], timeout=0.3))[0]
+        await asyncio.to_thread(delete_all, server)
+        assert not (await waiting).bundles
+    assert dial.call_count == 1
 
 
 @pytest.mark.parametrize(("leader", "role"), ROUTES)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.interop.acl_support import call
-from tests.interop.agent_support import AgentProcess
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 from tests.interop.terraform_support import FILES, MESH_RULES, Terraform, https_client
 from tests.support.issuer_support import Issuer, public_pem
 
@@ -20,7 +21,7 @@ ENTERPRISE = {
     "admin_partition", "license", "namespace", "namespace_policy_attachment", "namespace_role_attachment",
     "network_area", "network_area_members", "network_segments",
 }  # fmt: skip
-PEERING = {"peering", "peering_token", "config_entry_v2_exported_services"}
+RESOURCE_API = {"config_entry_v2_exported_services"}
 RULES_AND_OUTPUTS = {
     "keys": ('key_prefix "app/" { policy = "write" }', ["2", "db.example"]),
     "catalog": (
@@ -53,13 +54,29 @@ def test_resources_are_created_updated_and_destroyed(
     terraform.destroy()
 
 
+def test_a_peering_and_the_entries_that_name_it(agent: AgentProcess, tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        peer = ready(agents.server(OURS, "acme"))
+        rules = MESH_RULES + '\npeering = "write"'
+        terraform = Terraform(
+            tmp_path, agent, "peering", rules, peer_address=f"{peer.address}:8500"
+        )
+        terraform.converge()
+        assert terraform.converge(revision=2) == ["ACTIVE", "acme", True, "ACTIVE"]
+        terraform.destroy()
+        until(lambda: not peer.get("/v1/peerings"))
+
+
 def test_the_files_cover_the_schema_of_the_provider(agent: AgentProcess, tmp_path: Path) -> None:
     printed = Terraform(tmp_path, agent, "keys", "").run("providers", "schema", "-json")
     (schema,) = json.loads(printed)["provider_schemas"].values()
-    files = "".join((FILES / f"{name}.tf").read_text() for name in RULES_AND_OUTPUTS)
+    files = "".join((FILES / f"{name}.tf").read_text() for name in (*RULES_AND_OUTPUTS, "peering"))
     for block, key in (("resource", "resource_schemas"), ("data", "data_source_schemas")):
         offered = {name.removeprefix("consul_") for name in schema[key]}
-        assert set(re.findall(rf'{block} "consul_(\w+)"', files)) == offered - ENTERPRISE - PEERING
+        assert (
+            set(re.findall(rf'{block} "consul_(\w+)"', files))
+            == offered - ENTERPRISE - RESOURCE_API
+        )
 
 
 def test_the_example_of_the_guide_works_with_its_rules(agent: AgentProcess, tmp_path: Path) -> None:

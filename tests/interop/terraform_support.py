@@ -20,11 +20,12 @@ FILES = Path(__file__).with_name("terraform")
 MESH_RULES = 'mesh = "write"\nservice_prefix "" { policy = "write" intentions = "write" }'
 _KINDS = (
     "proxy-defaults", "mesh", "jwt-provider", "ingress-gateway", "terminating-gateway", "service-defaults",
-    "service-resolver", "service-splitter", "service-router", "service-intentions",
+    "service-resolver", "service-splitter", "service-router", "service-intentions", "exported-services",
 )  # fmt: skip
 _LISTS = (
     "acl/tokens", "acl/policies", "acl/roles", "acl/auth-methods", "acl/binding-rules", "agent/services",
-    "catalog/nodes", "catalog/services", "query", "kv/?keys", *(f"config/{kind}" for kind in _KINDS),
+    "catalog/nodes", "catalog/services", "peerings", "query", "kv/?keys",
+    *(f"config/{kind}" for kind in _KINDS),
 )  # fmt: skip
 
 

@@ -10,6 +10,7 @@ import importlib
 import json
 import pkgutil
 import random
+from base64 import b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from types import NoneType, UnionType
@@ -39,6 +40,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.codec.decoding import decode_large, token_in
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.golang.json import to_json
@@ -54,6 +56,7 @@ from proconsul.domain.mesh.config_entries.entry import (
 )
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.peering.token import decode_token
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
@@ -522,6 +525,12 @@ def _acl_rules(text: str) -> object:
     return authorizer([parse_rules(text)], default_allow=False).key_write_prefix("a")
 
 
+_PEERING_TOKEN = (
+    b'{"CA":["a"],"ServerAddresses":["a:1","[::1]:1"],"ServerName":"server.dc1.peering.a.consul",'
+    b'"PeerID":"%b","EstablishmentSecret":"%b","Remote":{"Datacenter":"dc1","Locality":{"Zone":"a"}}}'
+) % ((b"00000000-0000-4000-8000-000000000001",) * 2)
+
+
 def _text() -> list[Target]:
     hcl = (
         b'server = true\ndatacenter = "dc1"\nports { dns = -1\n grpc = 8502 }\n'
@@ -540,6 +549,8 @@ def _text() -> list[Target]:
         Target("discovery arguments", _text_of(args.parse), joins, (args.ArgsError,)),
         Target("discovery description", _text_of(args.describe), joins, ()),
         Target("keyring file", keyring_file.decode, [b'["MDEyMzQ1Njc4OWFiY2RlZg=="]', b"[]"], (ConfigError,)),
+        Target("peering token", lambda d: decode_token(b64encode(d).decode()), [_PEERING_TOKEN],
+               (DomainError,)),
         Target("Go base64", _text_of(gobase64.decode), [b"aGk=", b"!"], (ValueError,)),
         Target("remote exec event", lambda d: decode_json(d, ExecEvent), [b'{"Prefix":"p","Session":"s"}']),
         Target("remote exec job", lambda d: decode_json(d, ExecSpec),

@@ -149,9 +149,7 @@ class Management:
             server_addresses=addresses or None,
             server_name=server_name(context.datacenter, trust_domain),
             establishment_secret=str(uuid.uuid4()),
-            remote=t.TokenRemote(
-                "default", context.datacenter, None if place == Locality() else place
-            ),
+            remote=t.TokenRemote("", context.datacenter, None if place == Locality() else place),
         )
 
     def _check_issuer(self, token: t.PeeringToken, name: str) -> None:
@@ -161,17 +159,18 @@ class Management:
                 load_certificate(root)
         except CertificateError as error:
             raise DomainError(f"peering token invalid CA: {error}") from None
-        if token.trust_domain == self._identity()[0]:
+        (own_domain, own_roots), roots = self._identity(), _normalized(token.roots)
+        is_ours = token.server_name == server_name(self._context.datacenter, own_domain)
+        # The domain alone does not show a federation: Consul's test servers all have one cluster ID.
+        if is_ours or (token.trust_domain == own_domain and roots & _normalized(own_roots)):
             raise DomainError(
                 f"cannot create a peering within the same cluster {quote(token.server_name)}. The "
                 "datacenters of a federation call each other without one: name the datacenter in the "
                 "upstream, or use a token from another cluster"
             )
-        roots = {root.strip() for root in token.roots or ()}
         for other in self._store.peerings.all().value:
             is_rival = other.peer_server_name == token.server_name and other.name != name
-            known = {root.strip() for root in other.peer_ca_pems or ()}
-            if is_rival and not other.has_ended and not roots <= known:
+            if is_rival and not other.has_ended and not roots <= _normalized(other.peer_ca_pems):
                 raise DomainError(
                     f"peering token has the server name of the peer {quote(other.name)}, but another CA: "
                     "if it is the same cluster, establish that peering again or delete it"
@@ -271,6 +270,10 @@ class Management:
     async def _write(self, peering: p.Peering, secrets: p.SecretsRequest | None = None) -> None:
         request = p.PeeringWriteRequest(peering, secrets)
         await self._context.apply(MessageType.PEERING_WRITE, request)
+
+
+def _normalized(roots: list[str] | None) -> set[str]:
+    return {root.strip() for root in roots or ()}
 
 
 def _with_route(peering: p.Peering, source: p.Peering) -> p.Peering:

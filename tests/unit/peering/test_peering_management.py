@@ -11,15 +11,18 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.audit import objects
 from proconsul.domain import errors
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.peering import types as p
+from proconsul.domain.peering.requests import EstablishRequest
 from proconsul.domain.peering.token import PeeringToken, decode_token, encode_token
-from proconsul.peering import listing, management
+from proconsul.peering import dialer, listing
 from proconsul.peering.tracker import Cause, PeerError
 from proconsul.pki.certs import create_ca
+from proconsul.rpc import methods
 from proconsul.settings.services import PeeringSettings
 from proconsul.testing.waiting import until
 from tests.support.single_server import call, error_of, leading_server, new_token
@@ -75,10 +78,10 @@ class Site:
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     monkeypatch.setattr(listing, "COMPARE_INTERVAL_S", 0.01)
-    async with leading_server(ports_grpc_tls=8503) as server:
+    async with leading_server(peering_port=8503) as server:
         await until(lambda: server.context.store.connect.roots().value)
         site = Site(server)
-        monkeypatch.setattr(management, "exchange_secret", site.exchange)
+        monkeypatch.setattr(dialer, "exchange_secret", site.exchange)
         yield site
 
 
@@ -105,6 +108,15 @@ async def test_no_read_reveals_a_secret(site: Site) -> None:
     assert site.peerings.stream_secret(site.row("globex").id) not in shown
 
 
+async def test_the_audit_log_names_the_peer_but_no_token(site: Site) -> None:
+    fields = {"peer_name": "acme", "server_external_addresses": ["lb:443"]}
+    response = await call(site.server, "Peering.GenerateToken", **fields)
+    request = EstablishRequest(peer_name="acme", peering_token=response.peering_token)
+    assert objects.of_response(methods.PEERING_GENERATE_TOKEN, None, response) == {}
+    recorded = objects.of_request(methods.PEERING_ESTABLISH, request)
+    assert recorded == {"rpc": "Peering.Establish", "datacenter": "", "name": "acme"}
+
+
 async def test_a_token_through_gateways_needs_one_and_never_names_a_server(site: Site) -> None:
     await site.use_gateways()
     with pytest.raises(errors.DomainError, match="no mesh gateway instances are registered"):
@@ -127,6 +139,11 @@ async def test_a_token_of_our_own_federation_is_refused(site: Site, datacenter: 
     token = replace(own, server_name=own.server_name.replace("dc1", datacenter, 1))
     assert "name the datacenter in the upstream" in await site.establish(token, "self")
     assert not site.stored_during_exchange
+
+
+async def test_a_token_cannot_take_the_route_to_our_own_servers(site: Site) -> None:
+    token = replace(FORGED, server_name=(await site.generate()).server_name)
+    assert "within the same cluster" in await site.establish(token, "evil")
 
 
 async def test_a_token_cannot_take_the_route_to_another_peer(site: Site) -> None:
@@ -232,7 +249,7 @@ async def test_the_rule_peering_or_else_operator_decides(
 ) -> None:
     token = await new_token(site.server, rules)
     requests = {"Read": {}, "List": {}, "Delete": {"name": "a"}}
-    requests |= dict.fromkeys(("GenerateToken", "Establish"), {"peer_name": "a"})
+    requests |= {name: {"peer_name": "a"} for name in ("GenerateToken", "Establish")}
     denied = [
         "Permission denied" in await error_of(site.server, f"Peering.{name}", token=token, **fields)
         for name, fields in requests.items()

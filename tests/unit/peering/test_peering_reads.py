@@ -47,7 +47,9 @@ class Site(ServerInMemory):
             for name, peers in EXPORTS.items()
         ]
         entry = from_map({"Kind": "exported-services", "Name": "default", "Services": services})
-        self.write(Type.CONFIG_ENTRY, ConfigEntryRequest(datacenter="dc1", op="upsert", entry=entry))
+        self.write(
+            Type.CONFIG_ENTRY, ConfigEntryRequest(datacenter="dc1", op="upsert", entry=entry)
+        )
 
     def write(self, type_: Type, request: object) -> None:
         run_blocking(self.apply(type_, request))
@@ -112,7 +114,10 @@ def test_exports_that_the_token_cannot_read_are_hidden() -> None:
     site, web = Site(), [c.ServiceName("web")]
     assert site.read(m.INTERNAL_EXPORTED_SERVICES, WEB).services == {"east": web, "west": web}
     assert site.read(m.INTERNAL_EXPORTED_TO_PEER, WEB, peer_name="west").services == web
-    assert len(site.read(m.INTERNAL_EXPORTED_TO_PEER, 'mesh = "write"', peer_name="west").services) == 2
+    assert (
+        len(site.read(m.INTERNAL_EXPORTED_TO_PEER, 'mesh = "write"', peer_name="west").services)
+        == 2
+    )
 
 
 def test_the_list_of_exports_expands_the_wildcard_and_omits_the_servers() -> None:

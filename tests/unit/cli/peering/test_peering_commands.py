@@ -63,7 +63,8 @@ def test_the_strings_of_a_peer_cannot_control_the_terminal(
     status = dict.fromkeys(("LastHeartbeat", "LastSend", "LastReceive", "ImportedServices"))
     peering = {
         "Name": "a", "State": "ACTIVE", "Meta": {"k": EVIL}, "PeerServerName": EVIL, "CreateIndex": 1,
-        "PeerServerAddresses": [EVIL], "StreamStatus": status | {"ExportedServices": [EVIL]}, "ModifyIndex": 1,
+        "PeerServerAddresses": [EVIL], "StreamStatus": status | {"ExportedServices": [EVIL]},
+        "ModifyIndex": 1,
     }  # fmt: skip
     agent.responses = {
         "/v1/peering/a": (200, peering),
