@@ -40,7 +40,6 @@ _MESH_NAME = re.compile(r"[\w-][\w.-]*", re.ASCII)
 """These names appear in those of Envoy's resources."""
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)([\w-]{1,63}\.)*[a-z_][\w-]{0,62}\.?", re.ASCII | re.I)
 """The last label starts with a letter, because resolvers read `127.1` and `0x7f000001` as addresses."""
-_PARTITION = re.compile(r"[a-z0-9-]{0,64}")
 
 
 class Sender(NamedTuple):
@@ -190,10 +189,9 @@ def read_server_addresses(payload: bytes, sender: Sender) -> list[str]:
 
 
 def read_bundle(payload: bytes, peer: str) -> TrustBundle:
-    """Returns a bundle whose roots are well-formed. `domain.peering.trust` decides about its domain."""
+    """Returns a bundle whose roots are well-formed. `domain.peering.trust` decides about its names."""
     sent = decode(peering_pb2.TrustBundle, payload, r.BUNDLE_BYTES_MAX)
     require(len(sent.root_pems) <= r.ROOTS_MAX, f"it has more than {r.ROOTS_MAX} roots")
-    require(_PARTITION.fullmatch(sent.exported_partition), "its partition is not a valid name")
     roots = list(dict.fromkeys(map(_canonical_root, sent.root_pems)))
     return TrustBundle(sent.trust_domain, peer, "", roots, sent.exported_partition)
 

@@ -22,8 +22,9 @@ INSTANCES_MAX = 20_000
 MEMORY_BYTES_MAX = 128 << 20
 """The limit for the estimated memory of a peer's catalog on each server."""
 
-ROOTS_MAX = 32
-BUNDLE_BYTES_MAX = 128 << 10
+ROOTS_MAX = 64
+BUNDLE_BYTES_MAX = 513 << 10
+"""Our own CA has up to 64 roots with 512 KiB."""
 
 WRITES_PER_S = 100
 WRITTEN_BYTES_PER_S = 512 << 10

@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
+from msgspec.structs import replace
+
 from proconsul.domain.peering.types import TrustBundle
 
 _TRUST_DOMAIN = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63}){0,7}")
@@ -21,8 +23,8 @@ def bundle_problem(
 ) -> str:
     """Returns why a bundle cannot be trusted beside the `earlier` ones of other peers, or "".
 
-    The datacenters of a federation share a domain, and each can be our peer. The first bundle decides the
-    domain's roots. A later one needs only one of them, since datacenters learn of a new root one by one.
+    The datacenters of a federation share a domain, and each can be our peer. Their bundles need only
+    one common root, since datacenters learn of a new root one by one.
     """
     domain = bundle.trust_domain
     if not _TRUST_DOMAIN.fullmatch(domain):
@@ -44,8 +46,7 @@ def claim_problem(
 ) -> str:
     """Returns why the importer must not store a bundle, or "". The text names no other peer.
 
-    The datacenters of a federation learn of a new root at different times, so a common root is enough to be
-    stored. A peer cannot move to a domain that is taken, since its older bundle would then decide the roots.
+    A peer cannot move to a domain that is taken, since its older bundle could then displace the owner's.
     """
     if problem := bundle_problem(bundle, own_domains, ()):
         return problem
@@ -62,12 +63,26 @@ def claim_problem(
 def trusted_bundles(
     bundles: Iterable[TrustBundle], own_domains: Collection[str]
 ) -> list[TrustBundle]:
-    """Returns the bundles without a problem, oldest first. Use only the roots of each domain's first."""
+    """Returns the bundles without a problem, oldest first, with the roots that all of a domain share.
+
+    Roots are public. So a peer may have claimed a domain first, with its true roots and one of its own.
+    """
     trusted: list[TrustBundle] = []
     for bundle in sorted(bundles, key=lambda row: (row.create_index, row.peer_name)):
         if not bundle_problem(bundle, own_domains, trusted):
-            trusted.append(bundle)
+            twins = [row for row in trusted if row.trust_domain == bundle.trust_domain]
+            common = _roots(bundle).intersection(*map(_roots, twins))
+            trusted = [
+                _with_only(row, common) if row.trust_domain == bundle.trust_domain else row
+                for row in (*trusted, bundle)
+            ]
     return trusted
+
+
+def _with_only(bundle: TrustBundle, roots: Collection[str]) -> TrustBundle:
+    return replace(
+        bundle, root_pems=[pem for pem in bundle.root_pems or () if pem.strip() in roots]
+    )
 
 
 def _roots(bundle: TrustBundle) -> set[str]:

@@ -78,12 +78,12 @@ def _evaluate(bundles: list[TrustBundle], own_domains: Collection[str]) -> _Call
         replace(bundle, root_pems=readable_certificates(bundle.root_pems or ()))
         for bundle in bundles
     )
-    roots, trusted = dict[str, str](), dict[str, PeerTrust]()
+    trusted = dict[str, PeerTrust]()
     for bundle in trusted_bundles(readable, own_domains):
         name, domain = go_lower(bundle.peer_name), bundle.trust_domain
-        roots.setdefault(domain, "".join(sorted(bundle.root_pems or ())))
+        roots = "".join(sorted(bundle.root_pems or ()))
         if is_valid_sni(name) and name.replace("-", "").replace("_", "").isalnum():
             partition = bundle.exported_partition.lower()
-            trusted[name] = PeerTrust(name, domain, roots[domain], partition)
+            trusted[name] = PeerTrust(name, domain, roots, partition)
     refused = {go_lower(bundle.peer_name) for bundle in bundles} - trusted.keys()
     return _Callers(tuple(trusted.values()), tuple(sorted(refused)))

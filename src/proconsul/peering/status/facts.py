@@ -138,7 +138,8 @@ def read_trust(store: Store, peer: str) -> Trust:
         return Trust()
     own = [SigningId(config.cluster_id).host] if config else []
     trusted = trusted_bundles(store.peerings.bundles().value, own)
-    refusal = "" if bundle in trusted else bundle_problem(bundle, own, trusted)
+    is_trusted = any(row.peer_name == bundle.peer_name for row in trusted)
+    refusal = "" if is_trusted else bundle_problem(bundle, own, trusted)
     return Trust(bundle.trust_domain or "?", refusal, max(_expiries_s(bundle), default=0.0))
 
 

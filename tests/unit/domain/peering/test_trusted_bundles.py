@@ -21,16 +21,26 @@ BUNDLES = st.builds(
 
 
 @given(st.lists(BUNDLES, max_size=4))
-def test_later_bundles_neither_claim_our_domain_nor_decide_the_roots_of_another(
+def test_later_bundles_neither_claim_our_domain_nor_add_a_root_to_another(
     later: list[TrustBundle],
 ) -> None:
     trusted = trusted_bundles([*later, VICTIM], {OURS})
-    assert trusted[0] is VICTIM
+    assert trusted[0].peer_name == VICTIM.peer_name
     assert {row.trust_domain for row in trusted} <= {"victim.consul", "a.consul"}
-    for row in trusted[1:]:
-        assert row.trust_domain == "a.consul" or {"old", "new"} & set(row.root_pems or ())
+    for row in trusted:
+        roots = set(map(str.strip, row.root_pems or ()))
+        assert roots
+        assert row.trust_domain == "a.consul" or roots <= {"old", "new"}
 
 
 def test_two_datacenters_of_one_federation_are_both_trusted() -> None:
     second = TrustBundle("victim.consul", "second", root_pems=["new\n", "old"], create_index=2)
-    assert trusted_bundles([second, VICTIM], {OURS}) == [VICTIM, second]
+    trusted = trusted_bundles([second, VICTIM], {OURS})
+    assert [row.peer_name for row in trusted] == [VICTIM.peer_name, "second"]
+
+
+def test_a_peer_that_claims_a_domain_first_cannot_keep_its_own_root_in_it() -> None:
+    roots = [*(VICTIM.root_pems or ()), "own"]
+    first = TrustBundle(VICTIM.trust_domain, "first", root_pems=roots, create_index=0)
+    trusted = trusted_bundles([first, VICTIM], {OURS})
+    assert [row.root_pems for row in trusted] == [VICTIM.root_pems] * 2
