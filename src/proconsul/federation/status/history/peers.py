@@ -66,7 +66,7 @@ class PeerRecorder:
                 state = h.PENDING if problem.cause in _WAITING else h.FAILS, problem.cause
             yield (home.datacenter, h.PEER, peering.name), state
             if bundle := store.peerings.bundle(peering.name).value:
-                yield (home.datacenter, h.BUNDLE, peering.name), (h.WORKS, _digest(bundle))
+                yield (home.datacenter, h.BUNDLE, peering.name), (h.WORKS, digest_of(bundle))
 
     def _record(self, found: dict[h.Track, State | None]) -> None:
         changed = {
@@ -84,6 +84,7 @@ class PeerRecorder:
             self._file.is_outdated = True
 
 
-def _digest(bundle: TrustBundle) -> str:
+def digest_of(bundle: TrustBundle) -> str:
+    """Returns a short value that changes with the trust domain and the roots."""
     parts = bundle.trust_domain, *sorted(bundle.root_pems or ())
     return hashlib.sha256(ascii(parts).encode()).hexdigest()[:DIGEST_CHARS]
