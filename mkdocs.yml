@@ -76,6 +76,7 @@ nav:
           - Lost datacenter: how-to/runbooks/lost-datacenter.md
           - Lost management token: how-to/runbooks/lost-token.md
           - Expired certificates: how-to/runbooks/expired-certificates.md
+          - A peering does not work: how-to/runbooks/broken-peering.md
           - Full disk: how-to/runbooks/full-disk.md
           - A server does not start: how-to/runbooks/damaged-data.md
       - Federate:

@@ -70,6 +70,15 @@ groups:
           summary: "{{ $labels.instance }} reaches {{ $labels.datacenter }} only by a detour"
           action: "Run `proconsul federation status` on that server. It names the broken link."
 
+      - alert: ConsulPeeringDown
+        # Only the leader reports it. It also fires for a token that has not been used.
+        expr: '{__name__=~"consul_(.+_)?peering_healthy"} == 0'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no stream to the peer {{ $labels.peer_name }}"
+          action: "Run `proconsul federation status` on that server. It names the cause and the remedy."
+
       - alert: ConsulGossipReconnects
         expr: rate(consul_federation_packet_conn_opened[10m]) > 0.2
         for: 10m

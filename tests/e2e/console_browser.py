@@ -18,6 +18,7 @@ PHONE: ViewportSize = {"width": 390, "height": 844}
 
 SCREENS = {
     "federation": ("federation", "Replication lag"),
+    "peers": ("peers", "No peers"),
     "timeline": ("timeline", "Link to singapore"),
     "path-test": ("path-test?from=virginia&to=singapore", "offered name"),
     "path-of-services": (

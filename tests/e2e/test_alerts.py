@@ -205,6 +205,16 @@ def test_a_detour_is_reported(host: str, tmp_path: Path) -> None:
     assert fired == [("ConsulDetour", "relayed")]
 
 
+@pytest.mark.parametrize("host", ["", "host_"])
+def test_a_peering_without_a_stream_is_reported(host: str, tmp_path: Path) -> None:
+    series = {
+        f'consul_{host}peering_healthy{{instance="{instance}",peer_name="acme"}}': [value] * SCRAPES
+        for instance, value in {"up": "1", "down": "0"}.items()
+    }
+    fired = re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))
+    assert fired == [("ConsulPeeringDown", "down")]
+
+
 def test_a_lost_primary_is_reported(world: World, tmp_path: Path) -> None:
     for server in world.servers("dc1"):
         world.agent(server).kill()

@@ -15,9 +15,12 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from msgspec.structs import replace
 from playwright.sync_api import Browser, expect
 
 from proconsul.domain.federation.machines import MachineList, MachineSummary
+from proconsul.peering.status.remedies import ask_peer
+from proconsul.peering.status.report import Finding, PeeringReport, PeerRow, quoted
 from proconsul.testing import peers
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Api, World
@@ -498,6 +501,51 @@ def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None
     expect(console.row("dc2/web7")).to_contain_text("Revoked")
     console.visit("machines?state=revoked")
     expect(console.row("dc1/s1")).to_have_count(0)
+
+
+def test_a_peering_is_created_diagnosed_and_deleted(console: Console) -> None:
+    console.visit("peers")
+    console.press("Generate a token")
+    console.page.get_by_label("Our name for the peer").fill("acme")
+    console.press("Generate")
+    expect(console.page.get_by_label("Give it to the peer")).not_to_be_empty()
+    console.submit("Done")
+    console.shows("On a server of the peer acme, run proconsul peering establish")
+    console.visit("timeline")
+    console.shows("Peering acme was created")
+    console.visit("federation")
+    console.shows("Peer acme of frankfurt: Token unused")
+    console.follow("Show the peer")
+    console.press("Delete")
+    console.submit("Delete")
+    console.shows("No peers")
+
+
+def test_the_strings_of_a_peer_stay_text_and_fit_a_phone(console: Console) -> None:
+    problem = Finding.IMPORT_REFUSED.problem(f"we refuse {quoted(HOSTILE * 4)}", ask_peer("acme"))
+    strings = (HOSTILE, "x" * 300)
+    row = PeerRow("acme", "fails", "dialer", True, None, None, strings, HOSTILE * 4, strings)
+    report = msgspec.to_builtins(PeeringReport((replace(row, problems=(problem,)),)))
+    console.page.route("**/peering-status*", lambda route: route.fulfill(json=report))
+    console.visit("peers")
+    console.shows(HOSTILE)
+    expect(console.page.locator("main :is(img, script)")).to_have_count(0)
+    expect(console.page.locator("main code")).to_have_text(["proconsul federation status"])
+    console.page.evaluate(peers.axe().read_text())
+    console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
+    console.resize(PHONE)
+    console.evaluates("document.documentElement.scrollWidth", PHONE["width"])
+
+
+def test_an_intention_for_a_peer_is_not_one_for_our_service(console: Console, api: Api) -> None:
+    sources = [{"Name": "storefront", "Peer": "acme", "Action": "allow"}]
+    api.put("/v1/config", {"Kind": "service-intentions", "Name": "ledger", "Sources": sources})
+    console.visit("intentions?source=storefront&destination=ledger")
+    console.shows("storefront may not call ledger")
+    expect(console.row("ledger")).to_contain_text("storefront of peer acme")
+    console.follow("Config entry")
+    console.press("Delete")
+    console.submit("Delete")
 
 
 def test_a_spoke_has_arrows_only_to_its_relay(console: Console, api: Api) -> None:

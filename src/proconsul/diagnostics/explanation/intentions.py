@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec import UNSET
+
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
@@ -35,7 +37,9 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
     found = facts.get(
         methods.INTENTION_MATCH,
-        mesh_requests.IntentionQueryRequest(datacenter=datacenter, match=match),
+        mesh_requests.IntentionQueryRequest(
+            datacenter=datacenter, match=match, with_peers=bool(peer) or UNSET
+        ),
     )
     if found.error:
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')

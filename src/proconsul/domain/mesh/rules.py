@@ -83,7 +83,7 @@ def of_cluster(intentions: Iterable[Intention], peer: str) -> list[Intention]:
         for intention in intentions
         if go_lower(intention.source_peer or "") == go_lower(peer)
         and intention.source_namespace in {kinds.DEFAULT_NAMESPACE, kinds.WILDCARD}
-        and not replace(intention, source_peer="").is_foreign
+        and not intention.names_partition
     ]
 
 

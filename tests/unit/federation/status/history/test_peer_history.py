@@ -88,7 +88,9 @@ async def test_a_follower_shows_the_life_of_a_peering_as_the_leader_sees_it(tmp_
         await shows_last(follower, "peer", "removed", "")
 
 
-async def test_without_the_leader_a_follower_does_not_call_a_stream_connected(tmp_path: Path) -> None:
+async def test_without_the_leader_a_follower_does_not_call_a_stream_connected(
+    tmp_path: Path,
+) -> None:
     async with two_servers(tmp_path) as (leader, follower):
         (await invite(leader)).connect()
         await until(lambda: follower.store.peerings.all().value)
@@ -128,6 +130,8 @@ async def test_peers_are_hidden_from_a_token_without_peering_read(tmp_path: Path
         stored = await datacenters.rpc("dc1", methods.ACL_POLICY_SET, policy=policy)
         token = ACLToken(policies=[ACLLink(stored.id)])
         secret = (await datacenters.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=token)).secret_id
-        assert {kind for kind, _, _ in await events(server, secret)} & {"start", "peer"} == {"start"}
+        assert {kind for kind, _, _ in await events(server, secret)} & {"start", "peer"} == {
+            "start"
+        }
         with pytest.raises(PermissionDeniedError, match='peering = "read"'):
             await datacenters.rpc("dc1", methods.INTERNAL_PEERING_STATUS, token=secret)
