@@ -1,4 +1,4 @@
-"""An operator on each side of a peering, who reads `federation status` and runs the commands that it gives."""
+"""Reads `federation status` on one side of a peering, and runs the commands that it gives."""
 
 from __future__ import annotations
 

@@ -20,11 +20,12 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.rules import REQUIRE_JWT, grant_of, of_cluster
+from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
 from proconsul.domain.peering.names import imported_name
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.peering.status import remedies
 from proconsul.rpc import methods
+from proconsul.util.gocase import go_lower
 
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
@@ -45,7 +46,7 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
         return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
     matching = [
         intention
-        for intention in of_cluster(found.response.matches[0] or (), peer)
+        for intention in by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
         if intention.source_name in {source, ixn.WILDCARD}
     ]
     remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."

@@ -76,15 +76,17 @@ def _require(
     return [IntentionPermission(REQUIRE_JWT, permission.http, IntentionJWTRequirement(usable))]
 
 
-def of_cluster(intentions: Iterable[Intention], peer: str) -> list[Intention]:
-    """Returns the intentions for the callers of one peer, or with "" for our own. `*` matches no others."""
-    return [
-        intention
-        for intention in intentions
-        if go_lower(intention.source_peer or "") == go_lower(peer)
-        and intention.source_namespace in {kinds.DEFAULT_NAMESPACE, kinds.WILDCARD}
-        and not intention.names_partition
-    ]
+def by_cluster(intentions: Iterable[Intention]) -> dict[str, list[Intention]]:
+    """Groups intentions by the peer of their source, in lower case. Our own cluster is "", and always there.
+
+    An intention matches only the callers of its cluster, even one for `*`.
+    """
+    groups: dict[str, list[Intention]] = {"": []}
+    for intention in intentions:
+        is_known = intention.source_namespace in {kinds.DEFAULT_NAMESPACE, kinds.WILDCARD}
+        if is_known and not intention.names_partition:
+            groups.setdefault(go_lower(intention.source_peer or ""), []).append(intention)
+    return groups
 
 
 def allowed_destinations(

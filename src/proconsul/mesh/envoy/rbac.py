@@ -25,14 +25,13 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.intentions.types import ALLOW, WILDCARD, Intention
-from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, grant_of
+from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant, by_cluster, grant_of
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.jwt import token_condition
 from proconsul.mesh.envoy.paths import path_conditions
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError, within_limit
 from proconsul.mesh.envoy.routes import header_matcher, method_matcher, string_matcher
 from proconsul.mesh.envoy.tls import PeerTrust
-from proconsul.util.gocase import go_lower
 
 DENIED_NAME_MAX = 256
 """Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
@@ -89,11 +88,7 @@ def access_of(
 ) -> ServiceAccess:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
     usable = {entry.name: entry for entry in providers if entry.json_web_key_set}
-    by_peer: dict[str, list[Intention]] = {"": []}
-    for intention in intentions:
-        is_known = intention.source_namespace in {DEFAULT_NAMESPACE, WILDCARD}
-        if is_known and not intention.names_partition:
-            by_peer.setdefault(go_lower(intention.source_peer or ""), []).append(intention)
+    by_peer = by_cluster(intentions)
     peers = {peer: _of_cluster(rows, default_allows, usable) for peer, rows in by_peer.items()}
     local = peers.pop("")
     return replace(local, peers=peers, other_peers=default_allows)

@@ -15,7 +15,7 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
-from proconsul.domain.mesh.rules import grant_of, health_of, of_cluster
+from proconsul.domain.mesh.rules import by_cluster, grant_of, health_of
 from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
@@ -212,11 +212,11 @@ class ServiceReader:
         for name in filter(may_read, sorted(targets)):
             entry = IntentionMatchEntry(DEFAULT_NAMESPACE, name)
             matching = yield from self._store.intentions.matching(MATCH_DESTINATION, entry)
-            if not self._admits_any(of_cluster(matching.value, peer)):
+            if not self._admits_any(by_cluster(matching.value).get(go_lower(peer), ())):
                 found.closed.append(name)
-        intentions = (yield from self._store.intentions.all()).value.all
+        intentions = by_cluster((yield from self._store.intentions.all()).value.all)
         intended = {
-            row.destination_name for row in of_cluster(intentions, peer) if self._grants(row)
+            row.destination_name for row in intentions.get(go_lower(peer), ()) if self._grants(row)
         }
         unexported = intended - targets - {kinds.WILDCARD, *exports.names}
         found.intended = sorted(filter(may_read, unexported))
