@@ -539,10 +539,10 @@ def test_the_strings_of_a_peer_stay_text_and_fit_a_phone(console: Console) -> No
 
 def test_an_intention_for_a_peer_is_not_one_for_our_service(console: Console, api: Api) -> None:
     sources = [{"Name": "storefront", "Peer": "acme", "Action": "allow"}]
-    api.put("/v1/config", {"Kind": "service-intentions", "Name": "ledger", "Sources": sources})
-    console.visit("intentions?source=storefront&destination=ledger")
-    console.shows("storefront may not call ledger")
-    expect(console.row("ledger")).to_contain_text("storefront of peer acme")
+    api.put("/v1/config", {"Kind": "service-intentions", "Name": "archive", "Sources": sources})
+    console.visit("intentions?source=storefront&destination=archive")
+    console.shows("storefront may not call archive")
+    expect(console.row("archive")).to_contain_text("storefront of peer acme")
     console.follow("Config entry")
     console.press("Delete")
     console.submit("Delete")
