@@ -21,7 +21,7 @@ from proconsul.rpc.limits import SharedLimits
 
 ANONYMOUS_S = 10.0
 """A connection is closed unless it has opened a stream with a valid secret by then."""
-ANONYMOUS_MAX = 64
+ANONYMOUS_MAX = 256
 """The oldest anonymous connection gives way to a new one, so that holding them open locks nobody out."""
 LINGER_S = 1.0
 """The time that a dialer has to read the status of its stream."""

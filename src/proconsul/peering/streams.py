@@ -83,11 +83,11 @@ class Streams:
             await present[1].wait()
         if not self.is_leading:
             raise NotLeadingError("this server does not lead")
-        ended = asyncio.Event()
+        ended, record = asyncio.Event(), self.tracker.record(peering.id)
         self._sessions[peering.id] = session, ended
         try:
             await self.context.barrier()  # the importer compares with the writes of its predecessor
-            self.tracker.record(peering.id).connect()
+            record.connect()
             log.info("stream to a peer is open: peer=%s", peering.name)
             await session.run(first)
         finally:
@@ -107,6 +107,7 @@ class Streams:
 
     @contextmanager
     def _leading(self) -> Iterator[None]:
+        self.tracker.keep_only(())
         for row in self._peerings.all().value:
             if not row.is_dialer and self._peerings.stream_secret(row.id):
                 waiting = PeerError(

@@ -19,6 +19,7 @@ _LATER_IN_VIEWS = frozenset(
         "Timeout",
         "ExposedPort",
         "consul-version",
+        "grpc_tls_port",
         "RootCertTTL",
         "ResultsFilteredByACLs",
     }

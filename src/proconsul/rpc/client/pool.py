@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeAlias, cast
 
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.net.stream import PeerInfo, PushStream, Refusal
+from proconsul.net.stream import PeerInfo, Refusal
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
@@ -181,7 +181,7 @@ class ConnectionPool:
         stream = await self._dialer.dial(to, Purpose.RPC_SINGLE, deadline)
         try:
             async with asyncio.timeout_at(deadline):
-                await RpcClientStream(cast(PushStream, stream)).call("Status.Ping", b"\x80")
+                await RpcClientStream(stream).call("Status.Ping", b"\x80")
         finally:
             stream.abort()
 
@@ -338,7 +338,7 @@ class ConnectionPool:
         stream = await self._dialer.dial(to, Purpose.RPC_MULTI, loop.time() + DIAL_TIMEOUT_S)
         self._metrics.incr("consul.rpc.pool.dial", labels=(("datacenter", to.datacenter),))
         windows = self._windows if self._is_remote(to) else None
-        return PooledConnection(cast("PushStream", stream), loop.time(), IDLE_STREAMS_MAX, windows)
+        return PooledConnection(stream, loop.time(), IDLE_STREAMS_MAX, windows)
 
     def _adopt(self, key: ConnectionKey, connection: PooledConnection) -> None:
         """Makes new calls use this connection."""

@@ -7,7 +7,7 @@ server's own address, so a relay gains nothing by passing the connection on. `me
 from __future__ import annotations
 
 import asyncio
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.client.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
@@ -69,7 +69,7 @@ class Verifier:
             stream = await self._dialer.dial(to, Purpose.RPC_MULTI, deadline)
             # The stream stays open. The peer would confirm its end, and the kernel resets a connection
             # that is closed with unread bytes, which Consul logs as an error.
-            connection = PooledConnection(cast("PushStream", stream), now, idle_streams_max=1)
+            connection = PooledConnection(stream, now, idle_streams_max=1)
             try:
                 member, describes_itself = await self._ask(connection, to, hint, deadline)
                 await connection.aclose()

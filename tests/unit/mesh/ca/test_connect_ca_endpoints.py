@@ -23,7 +23,7 @@ from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 
-SIGNED = ca.IssuedCert(cert_pem="signed")
+SIGNED = ca.IssuedCert(cert_pem="signed", agent_uri="spiffe://x.consul/agent/client/dc/dc1/id/n1")
 
 
 def server(**settings: bool) -> Any:

@@ -1,0 +1,159 @@
+"""The life of a stream between real servers, and the causes that the dialer reports."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
+from proconsul.domain.errors import DomainError
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering import types as p
+from proconsul.net import tcp
+from proconsul.net.stream import PushStream
+from proconsul.net.tcp_server import TcpServer
+from proconsul.peering import dialer as dialing
+from proconsul.peering.tracker import Cause
+from proconsul.rpc.grpc.call import GrpcError, Status
+from proconsul.testing.ports import free_port
+from proconsul.testing.waiting import until
+from proconsul.util.address import host_port
+from tests.support.peer_stream_support import RawPeer, Site, new_server, one_site, peered, sites
+from tests.support.server_support import LOOPBACK
+
+
+async def rewrite(dialer: Site, secret: str = "", **fields: object) -> None:
+    """Gives the dialer the row or the secret of an old snapshot, and restarts its routines like a restore."""
+    assert dialer.row
+    step = p.SecretsRequest(dialer.row.id, dial=p.Secret(secret)) if secret else None
+    request = p.PeeringWriteRequest(replace(dialer.row, **fields), step)
+    await dialer.server.context.apply(MessageType.PEERING_WRITE, request)
+    await dialer.server.leadership.reassert()
+
+
+async def test_both_sides_send_much_concurrently_and_report_it() -> None:
+    async with peered() as both:
+        names, tags = [f"s{number}" for number in range(6)], [f"{n:0200}" for n in range(100)]
+        await asyncio.gather(*(site.export(name, tags=tags) for site in both for name in names))
+        await until(lambda: all(site.imported == names for site in both))
+        for site in both:
+            assert site.status.imported == site.status.exported == names
+            assert site.status.last_heartbeat_ns
+            assert site.status.refused_exports == site.status.refused_imports == {}
+
+
+@pytest.mark.parametrize("side", [0, 1], ids=["acceptor", "dialer"])
+async def test_a_deletion_ends_the_stream_and_removes_the_data_on_both_sides(side: int) -> None:
+    async with peered() as both:
+        deleting, other = both[side], both[1 - side]
+        await asyncio.gather(*(site.export("web") for site in both))
+        await until(lambda: all(site.imported for site in both))
+        await deleting.call("Peering.Delete", name="peer")
+        await until(lambda: deleting.row is None and not other.imported)
+        assert other.row
+        assert (other.row.state, other.status.is_connected) == (p.TERMINATED, False)
+        assert not deleting.imported
+        assert not any(site.server.store.tables.trust_bundles for site in both)
+        assert "peer_name" not in deleting.server.metrics.prometheus()
+
+
+async def test_the_stream_returns_after_the_routines_restart_and_after_a_new_token() -> None:
+    async with peered() as (acceptor, dialer):
+        for number, site in enumerate((acceptor, dialer)):
+            await site.server.leadership.reassert()
+            await acceptor.export(f"s{number}")
+            await until(lambda count=number + 1: len(dialer.imported) == count)
+        await dialer.establish(await acceptor.token())
+        assert acceptor.row
+        secrets, peering_id = acceptor.server.store.peerings.secrets, acceptor.row.id
+        await until(lambda: not (secrets(peering_id).stream or p.Secret()).pending_secret)
+        await dialer.export("web")
+        await until(lambda: acceptor.imported)
+
+
+async def test_the_dialer_names_each_cause_and_a_new_token_repairs_it() -> None:
+    async with peered() as (acceptor, dialer):
+        own_roots = [root.root_cert for root in dialer.server.store.connect.roots().value]
+        await rewrite(dialer, secret=str(uuid4()))
+        await until(lambda: dialer.cause is Cause.SECRET_REFUSED)
+        await acceptor.server.leadership.reassert()
+        await until(lambda: acceptor.cause is Cause.NOT_DIALED and acceptor.status.refused_attempt)
+        for cause, fields in [
+            (Cause.UNKNOWN_PEERING, {"peer_id": str(uuid4())}),
+            (Cause.UNTRUSTED, {"peer_server_name": "server.dc2.peering.other.consul"}),
+            (Cause.UNREACHABLE, {"peer_server_addresses": [f"{LOOPBACK}:{free_port()}"]}),
+        ]:
+            await rewrite(dialer, **fields)
+            await until(lambda expected=cause: dialer.cause is expected)
+        await dialer.write_entry(Kind="mesh", Peering={"PeerThroughMeshGateways": True})
+        await until(lambda: dialer.cause is Cause.NO_LOCAL_GATEWAY)
+
+        await dialer.establish(await acceptor.token())
+        await until(lambda: acceptor.status.last_receive_ns and dialer.status.is_connected)
+        await until(lambda: "(trust bundle)" not in dialer.status.refused_imports)
+        await acceptor.export("web")
+        await until(lambda: dialer.imported)
+        for roots in (own_roots, None):
+            await rewrite(dialer, peer_ca_pems=roots)
+            await until(lambda: dialer.cause is Cause.UNTRUSTED)
+
+
+async def test_the_dialer_prefers_a_local_gateway_that_learns_its_route_late() -> None:
+    attempts: list[PushStream] = []
+
+    async def gateway(caller: PushStream) -> None:
+        attempts.append(caller)
+        if len(attempts) > 2:
+            deadline = asyncio.get_running_loop().time() + 30
+            async with aclosing(await tcp.connect(acceptor.address, deadline)) as server:
+                await asyncio.gather(_copy(caller, server), _copy(server, caller))
+
+    async with one_site() as acceptor, one_site() as dialer, aclosing(TcpServer(gateway)) as local:
+        await local.start(LOOPBACK, 0)
+        row = NodeService(kind=MESH_GATEWAY, service="gw", address=LOOPBACK, port=local.address[1])
+        await dialer.call("Catalog.Register", service=row)
+        await dialer.write_entry(Kind="mesh", Peering={"PeerThroughMeshGateways": True})
+        await dialer.establish(await acceptor.token())
+        await until(lambda: dialer.status.is_connected)
+        assert local.connections
+
+
+async def _copy(source: PushStream, target: PushStream) -> None:
+    while data := await source.read():
+        await target.write(data)
+    target.abort()
+
+
+async def test_a_follower_forwards_the_token_but_no_stream_and_names_no_address(
+    tmp_path: Path,
+) -> None:
+    servers = new_server(), new_server("s2", tmp_path)
+    async with sites(*servers) as (leader, follower), one_site() as dialer:
+        peer = RawPeer(follower, await leader.token())
+        for attempt in (peer.exchange("wrong"), peer.stream(await peer.exchange()).__aenter__()):
+            with pytest.raises(GrpcError) as refused:
+                await attempt
+            assert refused.value.status is Status.FAILED_PRECONDITION
+            assert LOOPBACK not in str(refused.value)
+
+        await dialer.establish(await leader.token(host_port(follower.address)))
+        await until(lambda: dialer.cause is Cause.NO_LEADER)
+        await dialer.establish(await leader.token())
+        await until(lambda: dialer.status.is_connected)
+
+
+async def test_a_used_token_and_an_unreachable_peer_are_told_apart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with one_site() as acceptor, one_site() as dialer:
+        await RawPeer(acceptor, token := await acceptor.token()).exchange()
+        with pytest.raises(DomainError, match="a new peering token must be generated"):
+            await dialer.establish(token)
+        monkeypatch.setattr(dialing, "EXCHANGE_S", 0.2)
+        with pytest.raises(DomainError, match=r"connection refused|no response"):
+            await dialer.establish(await acceptor.token(f"{LOOPBACK}:{free_port()}"))
