@@ -10,9 +10,10 @@ import asyncio
 import itertools
 import ssl
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.mesh.ca.spiffe import is_server_uri
@@ -30,7 +31,7 @@ from proconsul.rpc.grpc.call import REQUEST_BYTES_MAX
 from proconsul.rpc.grpc.client import GrpcClient
 from proconsul.runtime.backoff import Backoff
 from proconsul.server.context import ServerContext
-from proconsul.util.address import host_port, parse_host_port
+from proconsul.util.address import Address, host_port, parse_host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
@@ -48,6 +49,11 @@ DIRECT_EVERY = 4
 """Beside local gateways, every fourth round also tries one address of the peer. That usually times out."""
 _BY_RELEVANCE = (Cause.UNREACHABLE, Cause.NO_LEADER, Cause.UNTRUSTED)
 """A round reports the last of these causes that it has met, and any other in preference."""
+
+
+class _Route(NamedTuple):
+    address: str
+    source: Address | None = None
 
 
 async def exchange_secret(
@@ -123,40 +129,39 @@ async def _first_success(
 ) -> T:
     """Tries the addresses in turn, until `use` returns. Raises the most relevant `PeerError`."""
     tls = await asyncio.to_thread(_tls_context, peering)
-    addresses, lacks_gateway = _addresses(context, peering, round_)
-    failures: list[PeerError] = []
-    for address in addresses:
-        for _ in range(1 + (FOLLOWERS_MAX if len(addresses) <= 2 else 0)):
+    routes, failures = _routes(context, peering, round_), list[PeerError]()
+    for route in routes:
+        for _ in range(1 + (FOLLOWERS_MAX if len(routes) <= 2 else 0)):
             try:
-                client = await _connect(address, peering.peer_server_name, tls)
-                try:
+                async with aclosing(await _connect(route, peering.peer_server_name, tls)) as client:
                     return await use(client)
-                finally:
-                    await client.aclose()
             except (ProconsulError, TimeoutError) as error:
                 failure = protocol.diagnose(error)
             if failure.cause is Cause.SECRET_REFUSED:
                 raise failure
-            failures.append(PeerError(failure.cause, f"{address}: {failure}"))
+            failures.append(PeerError(failure.cause, f"{route.address}: {failure}"))
             if failure.cause is not Cause.NO_LEADER:
                 break
     failure = max(failures, key=lambda error: (*_BY_RELEVANCE, error.cause).index(error.cause))
+    store = context.store
+    lacks_gateway = through_gateways(store).value and not store.catalog.mesh_gateways().value
     if lacks_gateway and failure.cause is Cause.UNREACHABLE:
         raise PeerError(Cause.NO_LOCAL_GATEWAY, str(failure))
     raise failure
 
 
-def _addresses(context: ServerContext, peering: Peering, round_: int) -> tuple[list[str], bool]:
-    """Returns the addresses for one round, and True if it should use a local gateway but there is none."""
-    direct = context.rng.sample(peering.addresses, len(peering.addresses))
-    if not through_gateways(context.store).value:
-        return direct, False
+def _routes(context: ServerContext, peering: Peering, round_: int) -> list[_Route]:
+    """Returns the routes for one round. Our gateways accept only the address that the catalog has for us."""
+    direct = [_Route(address) for address in peering.addresses]
+    context.rng.shuffle(direct)
     gateways = context.store.catalog.mesh_gateways().value
+    if not (gateways and through_gateways(context.store).value):
+        return direct
+    bind = context.config.addresses.rpc_bind[0]
+    source = None if ip_address(bind).is_unspecified else (bind, 0)
     gateways = sorted(gateways, key=lambda row: (not row.is_passing, context.rng.random()))
-    local = [host_port(gateway.best_address(wan=False)) for gateway in gateways]
-    if not local:
-        return direct, True
-    return local + (direct[:1] if round_ % DIRECT_EVERY == DIRECT_EVERY - 1 else []), False
+    local = [_Route(host_port(gateway.best_address(wan=False)), source) for gateway in gateways]
+    return local + (direct[:1] if round_ % DIRECT_EVERY == DIRECT_EVERY - 1 else [])
 
 
 def _tls_context(peering: Peering) -> ssl.SSLContext:
@@ -170,11 +175,11 @@ def _tls_context(peering: Peering) -> ssl.SSLContext:
     return context
 
 
-async def _connect(address: str, name: str, tls: ssl.SSLContext) -> GrpcClient:
+async def _connect(route: _Route, name: str, tls: ssl.SSLContext) -> GrpcClient:
     """Returns a connection to a server of the peer. Raises `PeerError`."""
     now = asyncio.get_running_loop().time()
     try:
-        plain = await tcp.connect(parse_host_port(address), now + CONNECT_S)
+        plain = await tcp.connect(parse_host_port(route.address), now + CONNECT_S, route.source)
         try:
             async with asyncio.timeout_at(deadline := now + HANDSHAKE_S):
                 stream = await client_handshake(

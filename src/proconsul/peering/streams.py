@@ -181,7 +181,7 @@ class Streams:
 
     def _measure(self, rows: list[Peering]) -> None:
         metrics = self.context.metrics
-        metrics.forget_gauges(("consul.peering.",), with_labels=True)
+        metrics.forget_gauges(("consul.peering",), with_labels=True)
         for row in rows:
             status = self.tracker.status(row.id)
             labels = (("peer_name", row.name), ("peer_id", row.id))

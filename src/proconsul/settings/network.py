@@ -34,8 +34,8 @@ class Ports(SettingGroup, frozen=True):
     """xDS for Envoy, and on servers the API of consul-dataplane, usually 8502. It has no TLS, except in
     [files for Consul before 1.14](../how-to/operating.md#of-the-https-and-grpc-ports)."""
     grpc_tls: int = -1
-    """gRPC with TLS. It needs a certificate. Default: 8503 on a server with a certificate and without `grpc`,
-    otherwise closed."""
+    """gRPC with TLS. It needs a certificate, except for cluster peers, which servers accept on 8503 unless
+    this is set. Default: 8503 on a server with a certificate and without `grpc`, otherwise closed."""
     dns: int = 8600
     """DNS, over UDP and TCP."""
     server: int = 8300

@@ -59,7 +59,8 @@ async def test_a_deletion_ends_the_stream_and_removes_the_data_on_both_sides(sid
         assert (other.row.state, other.status.is_connected) == (p.TERMINATED, False)
         assert not deleting.imported
         assert not any(site.server.store.tables.trust_bundles for site in both)
-        assert "peer_name" not in deleting.server.metrics.prometheus()
+        await until(lambda: "peer_name" not in deleting.server.metrics.prometheus())
+        assert "consul_peering_healthy{" in other.server.metrics.prometheus()
 
 
 async def test_the_stream_returns_after_the_routines_restart_and_after_a_new_token() -> None:

@@ -208,7 +208,7 @@ DIFFERENCES = (
         d.setting("advertise_addr", "addresses.advertise", lambda host: ":" in host),
     ),
     Difference(
-        "By default, 8503 serves more than cluster peers only with a certificate and without ports.grpc",
+        "A server opens 8503 by default only if it has a certificate and no ports.grpc",
         d.closed_grpc_port,
     ),
     Difference(

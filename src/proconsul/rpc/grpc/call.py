@@ -67,6 +67,7 @@ class Inbox:
     ) -> None:
         """`on_buffered` gets each change in the size of `unread`."""
         self._driver, self._id, self._on_buffered = driver, stream_id, on_buffered
+        self._noun = "response" if driver.http2.config.client_side else "request"
         self.unread = bytearray()
         self._window = WINDOW_BYTES
         self._arrived = asyncio.Event()
@@ -86,7 +87,7 @@ class Inbox:
         if (size := await self.next_size()) is None:
             return None
         if (end := PREFIX_BYTES + size) > bytes_max:
-            raise GrpcError(too_large, f"request exceeds {bytes_max} bytes")
+            raise GrpcError(too_large, f"{self._noun} exceeds {bytes_max} bytes")
         if self.unread[0] or not await self.buffer(end):
             raise GrpcError(Status.INVALID_ARGUMENT, "send whole, uncompressed messages")
         message = bytes(self.unread[PREFIX_BYTES:end])
