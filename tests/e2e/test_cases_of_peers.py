@@ -265,7 +265,7 @@ def test_only_exported_services_are_found_and_only_under_the_peers_name(either: 
     assert look_up(f"{case.s3}.service.{here.peer}.peer") == "NXDOMAIN"
     assert look_up(f"{case.s2}.service") == "NXDOMAIN"
     query = {"Service": {"Service": case.s2, "Failover": {"Targets": [{"Peer": here.peer}]}}}
-    created = json.loads(here.primary.post("/v1/query", query))["ID"]
+    created = json.loads(here.primary.post("/v1/query", {"Name": case.s2, **query}))["ID"]
     found = here.primary.get(f"/v1/query/{created}/execute")
     assert [row["Service"]["PeerName"] for row in found["Nodes"]] == [here.peer]
 
