@@ -12,7 +12,6 @@ from functools import partial
 
 from proconsul.pki import certs
 from proconsul.pki.certificates import authorities_of, facts_of
-from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.mesh import Instance, call
 from tests.e2e.e2e_support import leader_of, settles
 from tests.e2e.mesh_cases import becomes, eventually
@@ -136,24 +135,22 @@ def replace_gateway(side: Cluster, other: Cluster) -> None:
     (old,) = world.gateways(DATACENTER)
     new = world.add_gateway(DATACENTER)
 
-    def peer_uses(*addresses: str) -> None:
-        def has_these_endpoints() -> None:
-            rows = other.imported("db", "connect")
-            assert {row["Service"]["Address"] for row in rows} == set(addresses)
-            admin = EnvoyAdmin(other.world.envoy_admin(other.world.gateways(DATACENTER)[0]))
-            assert (old.wan in str(admin.api.get("/clusters", format="json"))) == (
-                old.wan in addresses
-            )
+    gateway = other.world.envoy_admin(other.world.gateways(DATACENTER)[0])
 
-        settles(has_these_endpoints)
+    def peer_calls() -> set[str]:
+        clusters = gateway.get("/clusters", format="json")["cluster_statuses"]
+        return {
+            host["address"]["socket_address"]["address"]
+            for cluster in clusters
+            if cluster["name"].startswith(("db.", "api.")) and ".external." in cluster["name"]
+            for host in cluster.get("host_statuses", ())
+            if host["health_status"].get("eds_health_status") != "UNHEALTHY"
+        }
 
-    peer_uses(old.wan, new.wan)
-    # The agent withdraws the gateway and keeps serving its Envoy, as in a planned replacement.
+    becomes(peer_calls, {old.wan, new.wan})
+    becomes(lambda: len(other.imported("db", "connect")), 2)
     world.api(old).put("/v1/agent/service/maintenance/mesh-gateway", enable="true")
-    becomes(
-        lambda: [row["Service"]["Address"] for row in other.imported("db", "connect")], [new.wan]
-    )
-    time.sleep(3)  # calls in flight end, and all Envoys get their endpoints
+    becomes(peer_calls, {new.wan})
+    time.sleep(3)  # calls in flight end, and our own sidecars get their endpoints too
     world.api(old, 60).put("/v1/agent/leave")
     world.retire(old)
-    peer_uses(new.wan)

@@ -58,7 +58,8 @@ class ProxyReads:
         """
         name, authorizer = request.service_name, call.authorizer
         is_gateway = self._store.catalog.has_instance_of_kind(name, MESH_GATEWAY)
-        if not (is_gateway and authorizer.service_write(name)):
+        # Anti-entropy may not have registered it yet.
+        if not ((is_gateway or name == MESH_GATEWAY) and authorizer.service_write(name)):
             authorizer.require("peering:read")
 
         def build(rows: list[Peering]) -> pr.IndexedPeerings:
