@@ -7,7 +7,7 @@ from typing import Any
 
 from proconsul.domain.federation.remedies import OUR_NAME, PEERING_TOKEN
 from tests.interop.acl_support import MASTER, acl_ready
-from tests.interop.agent_support import OURS, AgentProcess, until
+from tests.interop.agent_support import AgentProcess, until
 from tests.interop.peer_stream_support import Side
 
 
@@ -34,13 +34,13 @@ def heal(side: Side, other: Side, cause: str) -> None:
             values[PEERING_TOKEN] = output.strip()
             if "establish" in step["Argv"]:
                 break
-    for each in (side, other):
-        until(lambda: each.call("GET", "internal/federation-status")["Healthy"])  # noqa: B023 - it is called immediately
+    sides = [each for each in (side, other) if each.servers[0].ours]
+    until(lambda: all(each.call("GET", "internal/federation-status")["Healthy"] for each in sides))
 
 
 def run(server: AgentProcess, group: str, name: str, *arguments: str, status: int = 0) -> str:
     """Returns the output of a command, which has to end with this status."""
-    result = server.cli(OURS, group, name, "-token", MASTER, *arguments)
+    result = server.cli(server.command, group, name, "-token", MASTER, *arguments)
     assert result[0] == status, result
     return result[1]
 

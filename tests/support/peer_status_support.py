@@ -73,7 +73,7 @@ class Peered:
     def gateway(self, status: str = "passing") -> None:
         self.server.register("gateway", status, kind=catalog.MESH_GATEWAY)
 
-    def imports(self, name: str, gateway: str = "passing") -> None:
+    def imports(self, name: str, gateway: str = "passing", address: str = "192.0.2.7") -> None:
         """Imports a service, and with the status of a gateway also its mesh endpoint."""
         meta = catalog.PeerMeta(
             [f"{name}.default.default.us.external.{DOMAIN}"],
@@ -91,6 +91,7 @@ class Peered:
             key = service.service
             request = registration(
                 node="theirs",
+                address=address,
                 peer_name="acme",
                 service=changed(service, id=key, peer_name="acme"),
                 check=catalog.HealthCheck(

@@ -35,7 +35,9 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.names import place_of
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.federation.status.overview.findings import Problem
+from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis, remedies
+from proconsul.peering.status.facts import names_of
 from proconsul.peering.status.report import (
     STREAM,
     Finding,
@@ -45,7 +47,7 @@ from proconsul.peering.status.report import (
     quoted,
 )
 from proconsul.rpc import methods
-from proconsul.util.address import host_port
+from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
 
 _STOP_CALLS = {
@@ -127,7 +129,7 @@ def _imported_hop(
     plain = facts.instances(service, hop.datacenter, connect=False, peer=peer)
     if proxies.error or plain.error:
         return (proxies if proxies.error else plain).unknown_hop(hop), ()
-    rows = proxies.response.nodes or ()
+    rows = list(filter(names_of, proxies.response.nodes or ()))
     hop, healthy = count_healthy(hop, rows, f"gateways of {peer} for {service}", wan=True)
     if not healthy:
         is_listed = row is not None and go_lower(service) in map(go_lower, row.imported)
@@ -157,14 +159,17 @@ def _handshake_hop(
     here, hop = facts.call.datacenter, Hop("handshake", place_of(peer))
     read = facts.get(methods.PEERING_READ, PeeringQuery(datacenter=here, name=peer)).response
     roots = "\n".join((read and read.peering and read.peering.peer_ca_pems) or ())
-    meta = gateways[0].service.connect.peer_meta
+    names = names_of(gateways[0])
     if is_local:
         found = catalog_gateways(facts, here).response
-        gateways = [row for row in (found and found.nodes) or () if not row.is_critical]
-    if not (roots and meta and meta.sni and gateways):
+        own = (row for row in (found and found.nodes) or () if not row.is_critical)
+        addresses = [row.best_address(wan=False) for row in own][:DIALS_MAX]
+    else:  # the peer must not make this agent dial its own machine, or look up a name
+        chosen = (row.best_address(wan=True) for row in gateways)
+        addresses = [at for at in chosen if is_ip(at[0]) and is_routable(at[0])][:DIALS_MAX]
+    if not (roots and names and addresses):
         return
-    addresses = [row.best_address(wan=not is_local) for row in gateways[:DIALS_MAX]]
-    results = [(facts.handshake(Handshake(at, meta.sni[0], roots)), at) for at in addresses]
+    results = [(facts.handshake(Handshake(at, names.sni, roots)), at) for at in addresses]
     outcomes = [
         (*(found.response or (Reach.NOT_CONNECTED, found.error)), host_port(at))
         for found, at in results
@@ -192,9 +197,9 @@ def _of_handshake(
         remedy = investigate(f"start the gateway at {address}, or allow TCP to it")
         only_gateways = () if is_local else provided("only gateways may cross the firewall", mode)
         return "not-connected", remedy + only_gateways
-    route = investigate(
-        f"allow TCP from the gateways of {here} to those of {peer}, and give their token"
-        ' service:read and node:read on all names, and peering = "read"'
+    route = investigate(f"allow TCP from the gateways of {here} to those of {peer}") + provided(
+        "this agent or the caller is outside the networks that our gateways accept",
+        investigate("set peering_source_cidrs in their proxy configuration"),
     )
     cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"
     return cause, (route + provided(NO_HELP, ask)) if is_local else ask

@@ -9,13 +9,14 @@ from typing import Self
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.catalog.types import CONNECT_PROXY, connect_target
+from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
 from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.mesh.rules import by_cluster, grant_of, health_of
+from proconsul.domain.peering.imported_names import ImportedNames, imported_names
 from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
@@ -149,6 +150,12 @@ def _expiries_s(bundle: TrustBundle) -> Iterator[float]:
             yield facts_of(pem).validity.ends_s
 
 
+def names_of(row: CheckServiceNode) -> ImportedNames | None:
+    """Returns the names by which proxies call an imported instance. None if it is no valid mesh endpoint."""
+    target, meta = connect_target(row.service), row.service.connect.peer_meta
+    return imported_names(target, meta) if target and meta else None
+
+
 class ServiceReader:
     """Reads the services of each peering for one token."""
 
@@ -191,7 +198,7 @@ class ServiceReader:
         for row in (yield from self._store.catalog_of(peer).service_dump()).value:
             name = row.service.proxy.destination_service_name or row.service.service
             imported.add(name)
-            if connect_target(row.service) and health_of(row)[0]:
+            if names_of(row) and health_of(row)[0]:
                 reachable.add(name)
             yield
         found.imported, found.reachable = sorted(imported), sorted(reachable)

@@ -101,7 +101,10 @@ def _unreachable(
         source, route = f"the mesh gateways of {here}", "through our mesh gateways"
         of_gateway = provided(
             "our gateway's /clusters lists none of these addresses",
-            investigate('give its token mesh = "write" and peering = "read"'),
+            investigate(
+                "read in its agent's log why the route is left out. Beside servers of Consul, its"
+                ' token needs peering = "read"'
+            ),
         )
     return Finding.UNREACHABLE.problem(
         f"no TLS handshake with the peer succeeds {route}: {quoted(failure.detail)}",

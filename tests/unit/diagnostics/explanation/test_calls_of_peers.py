@@ -8,10 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation import collector, facts
+from proconsul.diagnostics.explanation.handshake import Handshake, Reach
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering.requests import IndexedPeering
 from proconsul.domain.peering.types import TerminateRequest
 from proconsul.mesh.envoy.rbac import access_of
 from proconsul.peering.tracker import Cause
@@ -19,7 +21,7 @@ from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
-from tests.support.peer_status_support import Peered
+from tests.support.peer_status_support import PEER_ROOT, Peered
 from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 AT_BEST = "unknown at intention: peer-decides"
@@ -29,14 +31,16 @@ class Mesh(Peered):
     """We have a `web` and an `api` of our own, and acme has both too."""
 
     def __init__(self) -> None:
-        self.both = TwoDatacenters()
+        self.both, self.home = TwoDatacenters(), ""
         super().__init__(self.both.dc1)
         self.server.sidecar("web", to_api(destination_peer="acme"))
         self.server.sidecar("api")
 
     def why(self, **peers: str) -> Report:
         call = facts.MeshCall("web", "api", "dc1", **peers)
-        known = facts.Facts(call, self.server.authorizer, default_allows=False, now=NOW)
+        known = facts.Facts(
+            call, self.server.authorizer, default_allows=False, now=NOW, home=self.home
+        )
         report = run_blocking(collector.explain(known, "secret", self.both.rpc))
         assert not known.missing
         return report
@@ -100,7 +104,7 @@ def test_our_resolver_redirects_and_fails_over_to_a_peer_but_does_not_route_its_
     assert mesh.outcome() == AT_BEST
     mesh.server.sidecar("web", to_api())
     mesh.intend("api", ("web", "", "allow"))
-    mesh.server.configure("service-resolver", "api", Redirect={"Peer": "acme"})
+    mesh.server.configure("service-resolver", "api", Redirect={"Service": "api", "Peer": "acme"})
     assert mesh.outcome() == AT_BEST
     mesh.server.configure(
         "service-resolver", "api", Failover={"*": {"Targets": [{"Peer": "acme"}]}}
@@ -160,3 +164,25 @@ def test_a_peering_that_cannot_be_read_is_not_taken_for_working(mesh: Mesh) -> N
     assert mesh.outcome() == "unknown at peering: missing-rights"
     mesh.server.fixed[methods.INTERNAL_PEERING_STATUS] = UnknownMethodError("method")
     assert mesh.outcome(source_peer="acme") == "unknown at peering: no-answer"
+
+
+@pytest.mark.parametrize(
+    ("address", "dialed"), [("192.0.2.7", 1), ("127.0.0.1", 0), ("169.254.169.254", 0), ("name", 0)]
+)
+def test_a_peer_cannot_make_the_agent_dial_its_own_machine(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch, address: str, dialed: int
+) -> None:
+    handshakes = []
+
+    async def shake_hands(request: Handshake) -> tuple[Reach, str]:  # noqa: ASYNC124 - as the real one
+        handshakes.append((request.address[0], request.roots))
+        return Reach.BAD_CERTIFICATE, "unknown authority"
+
+    monkeypatch.setattr(collector, "shake_hands", shake_hands)
+    mesh.both.dc1.fixed[methods.PEERING_READ] = IndexedPeering(
+        peering=mesh.server.store.peerings.get("acme").value
+    )
+    mesh.home = "dc1"
+    mesh.imports("api", address=address)
+    assert mesh.outcome() == ("fails at handshake: leaf-invalid" if dialed else AT_BEST)
+    assert handshakes == [(address, PEER_ROOT)] * dialed

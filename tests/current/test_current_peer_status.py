@@ -1,0 +1,42 @@
+"""The diagnosis of a peering whose other side runs Consul, and of one whose own leader does."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.current.test_current_peer_stream import let_lead
+from tests.interop.agent_support import OURS, Agents, current, until
+from tests.interop.peer_remedies import heal, problem_of, restore, snapshot_of
+from tests.interop.peer_stream_support import Side, changes_arrive
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+
+
+def test_the_printed_commands_repair_the_restore_of_an_acceptor_of_consul(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        acceptor, dialer = Side(agents, "east", current()), Side(agents, "west", OURS)
+        for cause in ("unknown-at-peer", "secret-refused"):
+            snapshot, token = snapshot_of(acceptor), acceptor.token()
+            until(lambda: dialer.establish(token) or True)  # noqa: B023 - Consul's certificate may be late
+            changes_arrive(acceptor, dialer, len(cause))
+            restore(acceptor, snapshot)
+            acceptor.servers[0].stop()  # Consul keeps the open stream across a restore
+            acceptor.servers[0].start()
+            heal(dialer, acceptor, cause)
+
+
+def test_a_leader_of_consul_says_only_whether_the_stream_is_up(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        acceptor, dialer = Side(agents, "east", OURS, current()), Side(agents, "west", OURS)
+        let_lead(acceptor, acceptor.servers[1])
+        token = acceptor.token()
+        problem_of(acceptor, "not-checked")
+        until(lambda: dialer.establish(token) or True)
+        changes_arrive(acceptor, dialer, 1)
+        [peer] = acceptor.call("GET", "internal/peering-status")["Peers"]
+        assert (peer["Connected"], peer["Imported"]) == (True, ["west"])
+        dialer.servers[0].stop()
+        problem_of(acceptor, "not-checked")
