@@ -152,19 +152,6 @@ def test_a_query_for_a_peer_never_gets_local_rows(pair: Pair) -> None:
             assert theirs or not ours, path  # Consul's agent ignores the parameter for some paths
 
 
-@pytest.mark.parametrize(
-    "entry",
-    [
-        {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}},
-        {"Kind": "exported-services", "Name": "default"},
-    ],
-)
-def test_a_setting_that_our_servers_would_drop_is_refused(
-    pair: Pair, entry: dict[str, Any]
-) -> None:
-    assert "peering is not supported" in call(pair.clients[0], "PUT", "/v1/config", entry)[2]
-
-
 def test_a_server_forwards_to_a_leader_of_the_other_program(pair: Pair) -> None:
     site = pair.ours if pair.program == "consul" else pair.theirs
     follower = site.add_server(

@@ -170,8 +170,8 @@ def test_a_paused_client_catches_up_with_more_than_one_message_holds(world: Worl
 def test_the_other_methods(world: World) -> None:
     api = world.api(world.host("dc1-c1"))
     assert api.get("/v1/peerings") == []
-    with pytest.raises(ApiError, match="use WAN federation"):
-        api.post("/v1/peering/token", {"PeerName": "a"})
+    with pytest.raises(ApiError, match="is not a valid peer name"):
+        api.post("/v1/peering/token", {"PeerName": "A"})
     with pytest.raises(ApiError, match="nobody"):
         api.post("/v1/operator/raft/transfer-leader", None, id="nobody")
     with pytest.raises(ApiError, match="Permission denied"):  # our server calls Consul's by gRPC

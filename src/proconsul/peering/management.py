@@ -45,6 +45,8 @@ CHANGES_MAX = 32
 """How many peerings can be changed concurrently. Each one has one change at a time."""
 REMOVAL_S = 5.0
 """How long a request waits for a deleted peering with the same name to disappear."""
+REPLACEMENT_S = 120.0
+"""The same after a token has been used, which would be lost otherwise."""
 
 _REMEDIES = {
     Cause.UNREACHABLE: "check that our servers or mesh gateways reach the addresses in the token",
@@ -177,6 +179,9 @@ class Management:
                 )
 
     async def _establish(self, request: pr.EstablishRequest, token: t.PeeringToken) -> None:
+        await load("proconsul.peering.dialer")
+        from proconsul.peering.dialer import exchange_secret
+
         async with self._changes.slot(request.peer_name):
             known = await self._live_peering(request.peer_name, is_dialer=True)
             peering = self._dialer_row(request, token, known)
@@ -190,15 +195,16 @@ class Management:
                 # Our gateways learn the route from the row. An existing row keeps its roots meanwhile,
                 # so that the stream cannot send its secret to the token's author.
                 await self._write(replace(_with_route(known or peering, peering), state=""))
-            await load("proconsul.peering.dialer")
-            from proconsul.peering.dialer import exchange_secret
-
             try:
                 secret = await exchange_secret(self._context, peering, token.establishment_secret)
             except PeerError as error:
                 if needs_route:
                     await self._undo(peering, known)  # noqa: ASYNC120 - only a stopping server cancels it
                 raise _explained(error) from None
+            if known and known.peer_server_name != peering.peer_server_name:
+                # The name passes to another cluster, so the former one's roots and services must go.
+                await self._remove(known, REPLACEMENT_S)
+                peering = replace(peering, id=str(uuid.uuid4()))
             await self._write(peering, p.SecretsRequest(peering.id, dial=p.Secret(secret)))
 
     def _dialer_row(
@@ -225,8 +231,7 @@ class Management:
         if current and known:
             await self._write(replace(_with_route(current, known), state=""))
         elif current:
-            await self._mark_deleted(current)
-            await self._wait_for_removal(current.name)
+            await self._remove(current)
 
     async def _live_peering(self, name: str, *, is_dialer: bool) -> p.Peering | None:
         """Returns the peering to renew, or None for a new one. Removes one that has ended.
@@ -235,8 +240,7 @@ class Management:
         """
         peering = self._store.peerings.get(name).value
         if peering and peering.has_ended:
-            await self._mark_deleted(peering)
-            await self._wait_for_removal(name)
+            await self._remove(peering)
             peering = self._store.peerings.get(name).value
         refusal = f"cannot create peering with name: {quote(name)}; "
         if peering and peering.has_ended:
@@ -249,10 +253,12 @@ class Management:
             )
         return peering
 
-    async def _wait_for_removal(self, name: str) -> None:
+    async def _remove(self, peering: p.Peering, timeout_s: float = REMOVAL_S) -> None:
+        """Deletes a peering, and waits for its row to disappear. It may still exist after the timeout."""
+        await self._mark_deleted(peering)
         with suppress(TimeoutError):
-            async with asyncio.timeout(REMOVAL_S):
-                while (found := self._store.peerings.get(name)).value:
+            async with asyncio.timeout(timeout_s):
+                while (found := self._store.peerings.get(peering.name)).value:
                     await next_change([found.watch])
 
     async def _mark_deleted(self, peering: p.Peering) -> None:

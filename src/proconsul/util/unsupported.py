@@ -15,7 +15,6 @@ def enterprise(features: str) -> str:
 NAMESPACES = enterprise("Namespaces")
 PARTITIONS = enterprise("Partitions")
 SAMENESS_GROUPS = enterprise("Sameness groups")
-PEERING = "Cluster peering is not supported: connect datacenters by WAN federation"
 API_GATEWAY = "The API gateway is not supported: use an ingress gateway"
 ENVOY_EXTENSIONS = (
     "Envoy extensions are not supported: use the envoy_*_json settings in the proxy's Config"

@@ -213,6 +213,18 @@ async def test_a_terminated_peering_starts_anew_without_the_old_roots(
     assert site.peerings.bundle("acme").value is None
 
 
+async def test_a_name_that_passes_to_another_cluster_loses_the_old_roots(site: Site) -> None:
+    await site.establish()
+    bundle = p.TrustBundle("acme.consul", "acme", root_pems=[ROOT])
+    request = p.BundleWriteRequest(bundle)
+    await site.server.context.apply(MessageType.PEERING_TRUST_BUNDLE_WRITE, request)
+    assert not await site.establish()
+    assert site.peerings.bundle("acme").value
+    assert not await site.establish(replace(FORGED, server_name="server.dc1.peering.new.consul"))
+    assert site.peerings.bundle("acme").value is None
+    assert site.row().peer_ca_pems == [OTHER_ROOT]
+
+
 async def test_a_deletion_ignores_case_and_can_be_repeated(site: Site) -> None:
     await site.generate()
     for _ in range(2):
