@@ -32,7 +32,7 @@ def from_message(message: Message, type_: type[S]) -> S:
 
 def encode_stored(struct: GoStruct) -> bytes:
     """Returns a row or a command of `domain.peering.types` as the log and snapshots have it."""
-    message = to_message(struct, getattr(peering_pb2, type(struct).__name__))
+    message: Message = to_message(struct, getattr(peering_pb2, type(struct).__name__))
     return message.SerializeToString(deterministic=True)
 
 

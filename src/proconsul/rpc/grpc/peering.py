@@ -33,7 +33,8 @@ Rpc = Callable[[GrpcCall, Method, Any], Awaitable[Any]]
 class Translation(NamedTuple):
     """The gRPC method of one RPC."""
 
-    method: Method
+    method: Any
+    """A `Method`, whose request and response are structs or None."""
     name: str
     request: type[Message]
     response: type[Message]
