@@ -37,9 +37,7 @@ class ProxyReads:
     async def bundles(self, request: pr.ServiceBundlesQuery, call: Call) -> pr.IndexedTrustBundles:
         """Returns the trust bundles of the peers that may call a service. It needs `service:write`."""
         refuse(None if request.service_name else "missing service name")
-        # The caller chooses the name, and the token of an enrolled gateway writes its own only on one node.
-        if request.kind != MESH_GATEWAY or not call.authorizer.service_write_any():
-            call.authorizer.require("service:write", request.service_name)
+        call.authorizer.on_own_node().require("service:write", request.service_name)
         of_service = partial(
             self._store.exports.bundles_for, request.service_name, self._context.datacenter
         )
@@ -56,7 +54,7 @@ class ProxyReads:
 
         The token of a registered gateway suffices. Consul's gateways need `peering:read`, which shows more.
         """
-        name, authorizer = request.service_name, call.authorizer
+        name, authorizer = request.service_name, call.authorizer.on_own_node()
         is_gateway = self._store.catalog.has_instance_of_kind(name, MESH_GATEWAY)
         # Anti-entropy may not have registered it yet.
         if not ((is_gateway or name == MESH_GATEWAY) and authorizer.service_write(name)):

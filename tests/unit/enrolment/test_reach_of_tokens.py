@@ -17,6 +17,7 @@ from proconsul.domain.federation.states import FederationState, FederationStateR
 from proconsul.domain.kv import txn
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.peering.requests import PeeringQuery, ServiceBundlesQuery
 from proconsul.enrolment.client import enrol
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
@@ -142,3 +143,12 @@ async def test_not_even_a_token_for_all_services_poses_as_a_server(cluster: Clus
     for service_id, name in (("a", "consul"), ("a", "CONSUL"), ("consul", "web")):
         write = registration("g1", service=c.NodeService(id=service_id, service=name, port=22))
         assert not await is_allowed(cluster.first, token.secret_id, *write)
+
+
+async def test_the_token_of_a_gateway_reads_what_it_needs_to_serve_peers(cluster: Cluster) -> None:
+    line = await cluster.invite("dc1", "gateway")
+    token = (await enrol(line, applicant("g1", "gateway"))).tokens["gateway"]
+    request = ServiceBundlesQuery(service_name=NAME, kind=c.MESH_GATEWAY)
+    for method in (methods.PEERING_TRUST_BUNDLES, methods.INTERNAL_DIALED_PEERINGS):
+        assert await is_allowed(cluster.first, token, method, request)
+    assert not await is_allowed(cluster.first, token, methods.PEERING_LIST, PeeringQuery())
