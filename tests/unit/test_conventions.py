@@ -15,6 +15,7 @@ from proconsul.testing.virtual_time import VirtualTimeLoop
 TESTS = Path(__file__).parents[1]
 OWN_LOOPS = {
     "blocking.py": "synchronous helpers share it",
+    "hostile_peer.py": "each history has its own virtual clock, also beside real Consul",
     "migration_load.py": "the load runs in a thread",
     "rpc_capture.py": "it is a program",
     "rpc_capture_current.py": "it is a program",

@@ -55,11 +55,15 @@ class ImportLog:
         return row
 
     async def write(
-        self, type_: MessageType, build: Callable[[Peering], GoStruct], size_bytes: int
+        self,
+        type_: MessageType,
+        command: GoStruct | Callable[[Peering], GoStruct],
+        size_bytes: int = 0,
     ) -> object:
-        """Commits the command that `build` makes from the current peering, and returns the result."""
+        """Commits a command, which may be built from the current peering, and returns the result."""
         await asyncio.sleep(max(1 / r.WRITES_PER_S, size_bytes / r.WRITTEN_BYTES_PER_S))
-        request = build(await self.settle())
+        peering = await self.settle()
+        request = command(peering) if callable(command) else command
         return await self._context.apply(type_, request, peer=self._peering.name)
 
     async def commit(self, changes: Iterable[Change]) -> None:
@@ -86,7 +90,7 @@ class ImportLog:
         visited = sum(len(self.catalog.services.get(go_lower(node), ())) for node in nodes)
         size_bytes += _VISIT_BYTES * visited
         request = TxnRequest(datacenter=self._context.datacenter, ops=ops)
-        outcome = await self.write(MessageType.TXN, lambda _: request, size_bytes)
+        outcome = await self.write(MessageType.TXN, request, size_bytes)
         if errors := getattr(outcome, "errors", None):
             raise DomainError(f"the catalog refuses an instance: {errors[0].what[:200]!a}")
 
@@ -103,7 +107,7 @@ class ImportLog:
 
     def _repairs(self, name: str) -> Iterator[Change]:
         t, catalog, key = self._context.store.tables, self.catalog, go_lower(name)
-        if not t.rules.allocates_virtual_ips:
+        if not t.rules.allocates_virtual_ips or "\0" in key:
             return
         row = virtual_ips.find(t, key, self._key)
         for node, service_id in list(catalog.connect_names.get(key, ())):

@@ -22,6 +22,8 @@ from proconsul.util.steps import Steps, map_rows
 Change = list[TxnOp]
 """The operations for one instance, which belong in one transaction."""
 
+_Row = c.Node | c.NodeService | None
+
 _ROW_BYTES, _ITEM_BYTES, _INDEXED_ITEM_BYTES = 1024, 128, 640
 _CHAR_BYTES = 4
 """One emoji makes Python use this many bytes for each character of a string."""
@@ -38,11 +40,12 @@ class Usage:
 def measure(catalog: Tables) -> Steps[Usage]:
     """Returns the usage of a peer's catalog, which must not change meanwhile."""
     services = [row for of_node in catalog.services.values() for row in of_node.values()]
-    sizes = yield from map_rows([*catalog.nodes.values(), *services], _memory_bytes)
+    rows: list[_Row] = [*catalog.nodes.values(), *services]
+    sizes = yield from map_rows(rows, _memory_bytes)
     return Usage(len(services), sum(sizes))
 
 
-def _memory_bytes(row: c.Node | c.NodeService | None) -> int:
+def _memory_bytes(row: _Row) -> int:
     """Estimates a row with its entries in the indexes. A service's includes the check."""
     if row is None:
         return 0
@@ -130,11 +133,8 @@ class Plan:
         if check and not any(map(replace(check, service_tags=service.tags).is_same, checks)):
             yield TxnOp(check=TxnCheckOp("set", check))
 
-    def _reserve(
-        self,
-        old: tuple[c.Node | None, c.NodeService | None],
-        new: tuple[c.Node, c.NodeService],
-    ) -> bool:
+    def _reserve(self, old: tuple[_Row, _Row], new: tuple[_Row, _Row]) -> bool:
+        """Counts the change of a node and an instance. Returns False if it would exceed a limit."""
         usage, is_new = self._usage, old[1] is None
         growth = sum(map(_memory_bytes, new)) - sum(map(_memory_bytes, old))
         if is_new and usage.instances >= r.INSTANCES_MAX:

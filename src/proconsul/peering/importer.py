@@ -7,7 +7,7 @@ refused. Otherwise one odd instance would freeze its whole service.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 
@@ -26,10 +26,18 @@ from proconsul.mesh.virtual_ips import allocation
 from proconsul.peering import import_checks as checks
 from proconsul.peering.import_checks import require, shown
 from proconsul.peering.import_log import ImportLog
-from proconsul.peering.import_plan import Plan, Usage, measure, node_deletion, service_deletion
+from proconsul.peering.import_plan import (
+    Change,
+    Plan,
+    Usage,
+    measure,
+    node_deletion,
+    service_deletion,
+)
 from proconsul.proto.peer_resources_pb2 import ExportedService, Names
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -122,11 +130,11 @@ class Importer:
 
     async def _replace(self, name: str, rows: list[c.CheckServiceNode]) -> int:
         """Makes these the instances of a service. Returns how many of them exceed a limit."""
-        usage, self._usage = self._usage, None
-        if usage is None:
+        known, self._usage = self._usage, None
+        if known is None:
             await self._log.repair_virtual_ips()  # an earlier stream may have ended before it
         async with _paced():
-            usage = usage or await run_steps(measure(self._log.catalog), internal=True)
+            usage = known or await run_steps(measure(self._log.catalog), internal=True)
             plan = Plan(self._log.catalog, self._name, name, usage)
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
@@ -201,16 +209,24 @@ async def remove_imported(context: ServerContext, peering: p.Peering) -> None:
     await log.settle()
     if go_lower(peering.name) in context.store.tables.trust_bundles:
         request = p.NameRequest(peering.name)
-        await log.write(MessageType.PEERING_TRUST_BUNDLE_DELETE, lambda _: request, 0)
-    with suppress(DomainError):  # this only keeps the deletions of the nodes small
-        await log.commit(
-            [service_deletion(node, service.id, peering.name)]
-            for node, services in list(log.catalog.services.items())
-            if len(services) > _SMALL_NODE_INSTANCES
-            for service in list(services.values())
+        await log.write(MessageType.PEERING_TRUST_BUNDLE_DELETE, request)
+    with suppress(DomainError):
+        await log.commit(_deletions(log.catalog, peering.name))
+    # A leader of Consul imports names that transactions refuse, such as those with NUL.
+    for node in list(log.catalog.nodes):
+        await log.write(
+            MessageType.DEREGISTER, c.DeregisterRequest(node=node, peer_name=peering.name)
         )
-    await log.commit([node_deletion(node, peering.name)] for node in list(log.catalog.nodes))
     await log.repair_virtual_ips()
+
+
+def _deletions(catalog: Tables, peer: str) -> Iterator[Change]:
+    """A large node is emptied first, because one command for all its instances would hold up the log."""
+    for node in list(catalog.nodes):
+        services = list(catalog.services.get(node, {}).values())
+        if len(services) > _SMALL_NODE_INSTANCES:
+            yield from ([service_deletion(node, service.id, peer)] for service in services)
+        yield [node_deletion(node, peer)]
 
 
 @asynccontextmanager

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.peering.import_log import BATCH_BYTES
 from tests.support.peer_support import (
@@ -208,4 +209,13 @@ async def test_no_write_follows_the_deletion_of_the_peering(leader: Leader, dela
     for resource in (service(*rows), bundle(), servers("h:1")):
         with pytest.raises(DomainError, match="deleted or replaced"):
             await east.apply(*resource)
+    assert not leader.catalog().nodes
+
+
+async def test_a_deletion_also_removes_what_only_a_leader_of_consul_imports(leader: Leader) -> None:
+    await leader.peer("east")
+    request = c.RegisterRequest(node="n\0", service=sidecar("w\0").service, peer_name="east")
+    leader.fsm.apply(leader.index, encode_command(MessageType.REGISTER, request))
+    assert leader.catalog().nodes
+    await leader.delete("east")
     assert not leader.catalog().nodes
