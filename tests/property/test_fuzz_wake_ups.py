@@ -23,7 +23,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from proconsul.domain.log.messages import MessageType as Type
 from proconsul.testing.virtual_time import VirtualTimeLoop
 from tests.property.wake_commands import REQUESTS, RULES, Command, commands, of
-from tests.property.wake_examples import FILLED
+from tests.property.wake_examples import FILLED, PEERED
+from tests.property.wake_peers import IMPORTS, PEERING
 from tests.property.wake_queries import BLOCKING, FIELDS
 from tests.property.wake_watchers import RESTORE_S, WRITE_S, WatchedServer
 
@@ -50,7 +51,7 @@ class BlockingQueries(RuleBasedStateMachine):
     def start(self, rules: str | None, history: list[Command], is_filled: bool) -> None:
         async def begin() -> None:
             self.server = WatchedServer(rules)
-            for command in [*FILLED, *history] if is_filled else history:
+            for command in [*FILLED, *PEERED, *history] if is_filled else history:
                 self.server.commit(command)
             await self.server.check(WRITE_S)
 
@@ -67,6 +68,10 @@ class BlockingQueries(RuleBasedStateMachine):
 
     @rule(command=commands(Type.DEREGISTER, Type.TXN, Type.CONFIG_ENTRY))
     def change_the_catalog(self, command: Command) -> None:
+        self._write(command)
+
+    @rule(command=IMPORTS | IMPORTS | PEERING)
+    def change_a_peering(self, command: Command) -> None:
         self._write(command)
 
     @rule(command=commands(Type.KVS) | commands(Type.SESSION, Type.TOMBSTONE))

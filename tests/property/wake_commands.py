@@ -34,7 +34,7 @@ RULES = (
     """,
     """
     key "cfg/app/a" { policy = "read" } key_prefix "other" { policy = "read" } acl = "read"
-    node_prefix "" { policy = "read" } service "Web" { policy = "read" } service "db" { policy = "read" }
+    node_prefix "" { policy = "read" } service "Web" { policy = "read" } service "db" { policy = "write" }
     """,
     """
     key_prefix "" { policy = "read" } key_prefix "cfg/s" { policy = "deny" } operator = "read"

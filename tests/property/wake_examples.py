@@ -22,6 +22,7 @@ from proconsul.domain.mesh.virtual_ips import ENABLED
 from proconsul.domain.queries import types as prepared_query
 from proconsul.domain.system_metadata import SystemMetadataEntry
 from tests.property.wake_commands import IDS, KEYS, RULES, Command, proxy
+from tests.property.wake_peers import CATALOG_COMMANDS, ESTABLISHED, imported
 
 
 def _key(op: str, key: str) -> Command:
@@ -89,6 +90,8 @@ FILLED: list[Command] = [
     (Type.ACL_AUTH_METHOD_SET, r.ACLAuthMethodBatchSetRequest([t.ACLAuthMethod("a", "jwt")])),
     (Type.ACL_BINDING_RULE_SET, r.ACLBindingRuleBatchSetRequest([t.ACLBindingRule(IDS[0], auth_method="a")])),
 ]
+PEERED = [*ESTABLISHED, *(imported(command) for command in FILLED if command[0] in CATALOG_COMMANDS)]
+"""Follows `FILLED`, and gives a peer the same catalog."""
 CHANGES: dict[str, list[Command]] = {
     "a service moves behind a gateway": [_GATEWAY, _entry(k.ServiceConfigEntry(
         kind=k.SERVICE_DEFAULTS, name="web", destination=DestinationConfig(["192.0.2.1"], 443)))],

@@ -11,13 +11,13 @@ from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
 from tests.property.wake_commands import IDS, KEYS, TREES
+from tests.property.wake_peers import PEER
 
 NEVER_BLOCK = frozenset({
     methods.TXN_READ, methods.ACL_POLICY_RESOLVE, methods.ACL_ROLE_RESOLVE, methods.ACL_GET_POLICY,
     methods.PREPARED_QUERY_EXPLAIN, methods.PREPARED_QUERY_EXECUTE, methods.PREPARED_QUERY_EXECUTE_REMOTE,
 })  # fmt: skip
 """Their responses have the field for an index, but they ignore that of the request, as in Consul."""
-ALWAYS_EMPTY = frozenset({methods.INTERNAL_PEERED_UPSTREAMS, methods.INTERNAL_EXPORTED_SERVICES})
 BLOCKING = [
     method
     for method in METHODS.values()
@@ -43,7 +43,7 @@ _INSTANCES = [
 ]
 _WEB = [mr.IntentionMatchEntry("default", "web")]
 
-FIELDS: dict[Method, list[dict[str, Any]]] = {
+_FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.CATALOG_LIST_NODES: [{}, _ZONE],
     methods.CATALOG_LIST_SERVICES: [{}, _ZONE, {"filter": 'NodeMeta.zone == "a"'}],
     methods.CATALOG_SERVICE_LIST: _ALL,
@@ -62,10 +62,11 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.SESSION_LIST: _ALL,
     methods.SESSION_NODE_SESSIONS: _NODES,
     methods.INTERNAL_NODE_INFO: _NODES,
-    methods.INTERNAL_NODE_DUMP: _ALL,
+    methods.INTERNAL_NODE_DUMP: [{}, {"peer_name": ""}],
     methods.INTERNAL_SERVICE_DUMP: [
         {},
         {"mesh_since": 0},
+        {"peer_name": ""},
         *_each("service_kind", "", "mesh-gateway", use_service_kind=True),
     ],
     methods.INTERNAL_GATEWAY_SERVICE_DUMP: _each("service_name", "gw", "gw2"),
@@ -77,6 +78,14 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     ),
     methods.INTERNAL_PEERED_UPSTREAMS: _ALL,
     methods.INTERNAL_EXPORTED_SERVICES: _ALL,
+    methods.INTERNAL_EXPORTED_TO_PEER: _each("peer_name", PEER),
+    methods.INTERNAL_DIALED_PEERINGS: _each("service_name", "gw"),
+    methods.INTERNAL_LIST_EXPORTS: _ALL,
+    methods.INTERNAL_LIST_IMPORTS: _ALL,
+    methods.PEERING_READ: _each("name", PEER),
+    methods.PEERING_LIST: _ALL,
+    methods.PEERING_TRUST_BUNDLE: _each("name", PEER),
+    methods.PEERING_TRUST_BUNDLES: _each("kind", "", "mesh-gateway", service_name="web"),
     methods.COORDINATE_LIST_NODES: _ALL,
     methods.COORDINATE_NODE: _NODES,
     methods.FEDERATION_STATE_GET: _each("datacenter", "dc2"),
@@ -116,6 +125,17 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.PREPARED_QUERY_GET: _each("query_id", IDS[0]),
     methods.PREPARED_QUERY_LIST: _ALL,
 }
+_ONLY_OURS = {"peer_name", "ingress", "mesh_since"}
+FIELDS = {
+    method: requests
+    + [
+        fields | {"peer_name": PEER}
+        for fields in requests
+        if method.accepts_peer and _ONLY_OURS.isdisjoint(fields)
+    ]
+    for method, requests in _FIELDS.items()
+}
+"""Each request that can name a peer is also sent with one."""
 
 PATHS = (
     "kv/cfg/app/a", "kv/cfg/?recurse", "kv/cfg/app/?keys", "catalog/nodes?near=n2", "catalog/services",
@@ -125,6 +145,7 @@ PATHS = (
     "health/state/any?node-meta=zone:a", "health/service/web", "health/service/db?passing",
     "health/connect/web", "health/ingress/web", "internal/ui/node/n1", "internal/ui/services", "session/list",
     "coordinate/nodes", "discovery-chain/web", "config/service-defaults", "connect/intentions", "acl/tokens",
-    "query",
+    "query", "health/service/web?peer=east", "health/connect/web?peer=east", "catalog/services?peer=east",
+    "catalog/node/n1?peer=east", "health/checks/web?peer=east",
 )  # fmt: skip
 """These HTTP requests go through the response cache."""

@@ -6,17 +6,25 @@ import asyncio
 from contextlib import closing, suppress
 from typing import Any
 
+from msgspec import UNSET
+
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
 from proconsul.server.streaming.topics import Subject, Topic
+from tests.property.wake_peers import PEER
 from tests.property.wake_queries import FIELDS
 from tests.support.http_in_memory import HttpInMemory
 
 _NAMES = sorted({fields["service_name"] for fields in FIELDS[methods.HEALTH_SERVICE_NODES]})
 SUBJECTS = [
-    *(Subject(topic, name) for topic in (Topic.HEALTH, Topic.CONNECT) for name in _NAMES),
+    *(
+        Subject(topic, name, peer=peer)
+        for topic in (Topic.HEALTH, Topic.CONNECT)
+        for name in _NAMES
+        for peer in ("", PEER)
+    ),
     *(
         Subject(Topic.CONFIG_ENTRIES, "", kind)
         for kind in ("service-resolver", "service-intentions")
@@ -60,7 +68,9 @@ class Subscribers:
 
         if subject.is_health:
             fields = {"service_name": subject.name, "connect": subject.topic is Topic.CONNECT}
-            return (await call(methods.HEALTH_SERVICE_NODES, **fields)).nodes or []
+            return (
+                await call(methods.HEALTH_SERVICE_NODES, **fields, peer_name=subject.peer or UNSET)
+            ).nodes or []
         if subject.topic is Topic.CONFIG_ENTRIES:
             entries = (await call(methods.CONFIG_ENTRY_LIST, kind=subject.kind)).entries or []
             return [entry for entry in entries if subject.name in {"", entry.name.lower()}]

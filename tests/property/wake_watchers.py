@@ -18,7 +18,7 @@ from proconsul.domain.mesh.ca import types as ca
 from proconsul.reads.agent_cache import types as cache_types
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.views.health import ViewResponse
-from proconsul.rpc.methods import HEALTH_SERVICE_NODES
+from proconsul.rpc.methods import HEALTH_SERVICE_NODES, INTERNAL_EXPORTED_TO_PEER
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import CacheOptions
@@ -153,6 +153,8 @@ class WatchedServer:
         for query, old, new in zip(self._queries, before, self._results, strict=True):
             if old.content != new.content:
                 self.changed.add(query[0])
+            if _is_about_another_catalog(command, *query):
+                assert new == old, f"the command has changed another catalog: {query}"
             if not old.raft_index or not new.raft_index:
                 continue
             if old.content != new.content:
@@ -221,6 +223,14 @@ class WatchedServer:
     async def aclose(self) -> None:
         self._cache.close()
         await self._scope.aclose()
+
+
+def _is_about_another_catalog(command: Command, method: Method, request: Any) -> bool:
+    """Returns True if the command writes a peer's rows, and the query reads only ours or another peer's."""
+    written = getattr(command[1], "peer_name", None)
+    if not written or not method.accepts_peer or request.peer_name == "":
+        return False
+    return method is not INTERNAL_EXPORTED_TO_PEER and written.lower() != request.peer_name
 
 
 def _first_commands(rules: str) -> list[Command]:

@@ -21,6 +21,8 @@ from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.net.http import Request, Response
+from proconsul.peering.endpoints import peering
+from proconsul.peering.tracker import StreamTracker
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import RequestLimits
@@ -116,6 +118,7 @@ class HttpInMemory:
         context = self.context
         context.config = changed(context.config, connect_enabled=True)
         claims = TokenClaims(context, asyncio.Lock())
+        streams: Any = SimpleNamespace(tracker=StreamTracker(), run=None)
         others = (
             access_control(context, self.tokens),
             certificate_authority(context, None),
@@ -123,6 +126,7 @@ class HttpInMemory:
             intentions(context),
             prepared_queries(context, self.tokens, list),
             virtual_ips(context),
+            peering(context, streams, context.raft),
             Subsystem([Endpoint(MACHINES_MISSING_TOKENS, Cost.POINT, claims.missing)]),
         )
         added = [endpoint for subsystem in others for endpoint in subsystem.endpoints]

@@ -96,8 +96,8 @@ class ClientInMemory:
 class Client(ClientInMemory):
     """The token `app` may read the services `web*`. One instance of `web` is on `n1`."""
 
-    def __init__(self, scope: TaskScope) -> None:
-        super().__init__(HttpInMemory(acls=True), scope)
+    def __init__(self, scope: TaskScope, *, has_all_reads: bool = False) -> None:
+        super().__init__(HttpInMemory(acls=True, has_all_reads=has_all_reads), scope)
         self.allow(nodes="")
         self.set_token()
         self.register("n1")

@@ -80,23 +80,32 @@ class Internal:
             dump = c.ServiceDump(nodes=rows)
             if request.peer_name == "":  # user interfaces and today's Consul send this field
                 imported = yield from of_all_peers(self._context.store, acl, fetch)
-                index, watch = max(index, imported.index), watch.merged(imported.watch)
-                gateways = UNSET if kind is not None else (yield from self._links(rows, acl))
-                dump = replace(dump, gateways=gateways, imported_nodes=imported.value or UNSET)
+                links = yield from self._links(QueryResult(index, [] if kind else rows, watch), acl)
+                index, watch = max(links.index, imported.index), links.watch.merged(imported.watch)
+                dump = replace(
+                    dump,
+                    gateways=links.value if kind is None else UNSET,
+                    imported_nodes=imported.value or UNSET,
+                )
             return acl.result(index, dump, watch)
 
         return await self._scanner.scan("ServiceDump", request, call, query)
 
-    def _links(self, rows: list[c.CheckServiceNode], acl: AclFilter) -> Steps[list[GatewayService]]:
-        """Returns the readable services behind the gateways among `rows`."""
-        found: list[GatewayService] = []
+    def _links(
+        self, instances: QueryResult[list[c.CheckServiceNode]], acl: AclFilter
+    ) -> Steps[QueryResult[list[GatewayService]]]:
+        """Returns the readable services behind the gateways among `instances`, with a watch for both."""
+        (index, rows, watch), found = instances, list[GatewayService]()
         for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
-            links = self._context.store.gateways.services_of(name).value
+            links = self._context.store.gateways.services_of(name)
+            index, watch = max(index, links.index), watch.merged(links.watch)
             found += (
-                row for row in links if acl.note(acl.authorizer.service_read(row.service.name))
+                row
+                for row in links.value
+                if acl.note(acl.authorizer.service_read(row.service.name))
             )
             yield
-        return found
+        return QueryResult(index, found, watch)
 
     def _since_cursor(self, cursor: str, wanted: Filter) -> Steps[QueryResult[c.ServiceDump]]:
         """Returns the services that have changed, or all for an unknown cursor. It applies no ACLs."""

@@ -315,3 +315,12 @@ async def test_queries_that_arrive_together_cannot_pass_the_limit(
     calls = [handler(request, Call(authorizer_for(""), None)) for _ in range(10)]
     results = await asyncio.gather(*calls, return_exceptions=True)
     assert sum(isinstance(result, str) for result in results) == 2
+
+
+def test_a_query_for_a_peer_fails_over_to_the_own_catalog_of_a_datacenter() -> None:
+    server, failover = QueryServerInMemory(), q.QueryDatacenterOptions(datacenters=["far"])
+    server.create(name="q", service=q.ServiceQuery("ok-web", failover, peer="east"))
+    server.execute("q", token="all")
+    assert [(name, bool(sent.query.service.peer)) for name, sent in server.requests] == [
+        ("far", False)
+    ]
