@@ -198,6 +198,10 @@ def _check_imports(leader: Leader) -> None:
     assert usage.memory_bytes <= r.MEMORY_BYTES_MAX
     assert len(catalog.service_names) <= r.SERVICES_MAX
     assert catalog.nodes.keys() == catalog.services.keys()
+    ids = [service_id for rows in catalog.services.values() for service_id in rows]
+    tags = [tag or "" for _, tag in catalog.service_tags]
+    names = (*catalog.nodes, *catalog.service_names, *catalog.service_addresses, *ids, *tags)
+    assert all(name.isprintable() and len(name) <= r.NAME_CHARS_MAX for name in names)
     indexed = {key.removeprefix("service.") for key in catalog.index if key.startswith("service.")}
     assert indexed == catalog.service_names.keys()
     addresses = [row.address for row in t.virtual_ips.values()]

@@ -130,11 +130,13 @@ class Importer:
 
     async def _replace(self, name: str, rows: list[c.CheckServiceNode]) -> int:
         """Makes these the instances of a service. Returns how many of them exceed a limit."""
-        known, self._usage = self._usage, None
-        if known is None:
+        if self._usage is None:
             await self._log.repair_virtual_ips()  # an earlier stream may have ended before it
+            async with _paced():
+                measured = await run_steps(measure(self._log.catalog), internal=True)
+            self._usage = measured
+        usage, self._usage = self._usage, None
         async with _paced():
-            usage = known or await run_steps(measure(self._log.catalog), internal=True)
             plan = Plan(self._log.catalog, self._name, name, usage)
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
