@@ -261,6 +261,9 @@ _EXPORT_ENTRIES: tuple[dict[str, Any], ...] = (
     _resolver("mail", Failover={"*": {"Service": "smtp"}}),
     _resolver("smtp", Redirect={"Service": "smtp", "Peer": "east"}),
     _resolver("smtp", Failover={"*": {"Datacenters": ["asia"]}}),
+    _resolver("smtp", DefaultSubset="mini", Subsets={"mini": {}},
+              Failover={"*": {"Targets": [{"Peer": "east"}]}}),
+    _resolver("cache", Redirect={"Service": "smtp", "Peer": "east"}),
     _resolver("redis", Redirect={"Service": "cache"}),
     _resolver("cache", Redirect={"Datacenter": "asia"}),
 )  # fmt: skip

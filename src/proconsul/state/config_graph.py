@@ -7,6 +7,9 @@ protocol than its listener's (`validateProposedConfigEntryInGraph` in `agent/con
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache, partial
+
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import PERMISSIVE
@@ -23,7 +26,7 @@ _OF_CHAINS = (
     c.ServiceResolverConfigEntry,
 )
 _UNRELATED = (c.SERVICE_INTENTIONS, c.SERVICE_FAILOVER, c.JWT_PROVIDER, c.EXPORTED_SERVICES)
-DATACENTER = "dc1"
+_DATACENTER = "dc1"
 """Consul compiles the chains for this name, whatever the datacenter is called."""
 
 
@@ -121,9 +124,31 @@ def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
     """The protocol of a service's chain, and the type of its first node. Raises `ChainError`."""
     if not service:
         raise StateError("serviceName is required")
-    graph = Graph(service, DATACENTER, entries)
+    graph = checked_graph(service, entries)
     start = graph.assemble()
     return graph.protocol, start.type
+
+
+def checked_graph(service: str, entries: ChainEntries, partition: str = "") -> Graph:
+    """Returns a service's graph, not yet assembled, as Consul's state machine sees it."""
+    loaded = cache(partial(loaded_resolvers, service, entries))
+    return Graph(service, _DATACENTER, entries, partition=partition, loaded=loaded)
+
+
+def loaded_resolvers(service: str, entries: ChainEntries) -> set[str]:
+    """Returns the names whose resolvers Consul loads for a chain. No request reaches some of them."""
+    router = entries.router(service)
+    split = _reachable(router.related_services() if router else {service}, entries.splitter)
+    return _reachable(split, entries.resolver)
+
+
+def _reachable(names: set[str], find: Callable[[str], c.ConfigEntry | None]) -> set[str]:
+    found, pending = set(names), list(names)
+    while pending:
+        if entry := find(pending.pop()):
+            pending += (new := entry.related_services() - found)
+            found |= new
+    return found
 
 
 def _check_listeners(

@@ -9,7 +9,7 @@ leaves such a chain out.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from msgspec import UNSET
 
@@ -18,9 +18,14 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTS_NAME
 from proconsul.domain.mesh.config_entries.messages import protects_exports
-from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError, Graph
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
-from proconsul.state.config_graph import DATACENTER, affected_chains, as_consul_loads
+from proconsul.state.config_graph import (
+    affected_chains,
+    as_consul_loads,
+    checked_graph,
+    loaded_resolvers,
+)
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote as quote
@@ -76,7 +81,7 @@ def routed_names(t: Tables) -> set[str]:
 
 def chain_problem(service: str, entries: ChainEntries) -> str:
     """Returns why a service's chain cannot be exported, or "". Failover to a peer is allowed, and unused."""
-    for resolver in _resolvers(service, entries):
+    for resolver in filter(None, map(entries.resolver, sorted(loaded_resolvers(service, entries)))):
         redirect, failovers = resolver.redirect, (resolver.failover or {}).values()
         if redirect and (redirect.datacenter or redirect.peer):
             found = f"cross-{'datacenter' if redirect.datacenter else 'peer'} resolver redirect"
@@ -114,22 +119,6 @@ def _checked_chains(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | N
     return services | {entry.name for entry in t.intention_entries()}
 
 
-def _resolvers(service: str, entries: ChainEntries) -> list[c.ServiceResolverConfigEntry]:
-    """Returns the resolvers that Consul loads for a chain, which include some that no request reaches."""
-    router = entries.router(service)
-    split = _reachable(router.related_services() if router else {service}, entries.splitter)
-    return list(filter(None, map(entries.resolver, sorted(_reachable(split, entries.resolver)))))
-
-
-def _reachable(names: set[str], find: Callable[[str], c.ConfigEntry | None]) -> set[str]:
-    found, pending = set(names), list(names)
-    while pending:
-        if entry := find(pending.pop()):
-            pending += (new := entry.related_services() - found)
-            found |= new
-    return found
-
-
 def _new_target(service: str, old: ChainEntries, new: ChainEntries) -> str:
     """Returns the error if a TCP service gets a target whose name the peer's proxies would not accept."""
     if not any((new.resolver(service), old.resolver(service), old.splitter(service))):
@@ -150,7 +139,7 @@ def _new_target(service: str, old: ChainEntries, new: ChainEntries) -> str:
 
 def _targets(service: str, entries: ChainEntries) -> tuple[str, dict[tuple[str, ...], str]]:
     """Returns a chain's protocol, and the IDs of its targets by SPIFFE identity, without the failovers."""
-    graph = Graph(service, DATACENTER, as_consul_loads(service, entries), partition="default")
+    graph = checked_graph(service, as_consul_loads(service, entries), partition="default")
     graph.assemble()
     failovers = {target for node in graph.nodes.values() for target in node.failover}
     return graph.protocol, {

@@ -54,7 +54,7 @@ class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
 
     def alternatives(self) -> list[ServiceResolverRedirect]:
         """Returns the targets in order, in whichever form they were given."""
-        if self.targets:
+        if self.targets and not self.datacenters:
             return self.targets
         return [
             ServiceResolverRedirect(self.service, self.service_subset, self.namespace, datacenter)

@@ -9,7 +9,7 @@ fail. `compile` creates the API's response from the graph.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from typing import TypeAlias
 
 from proconsul.domain.catalog.bounds import size_of
@@ -79,7 +79,7 @@ class Target:
         """Only set if a `service-failover` entry has added the target."""
         place = f"external.{peer}" if peer else datacenter
         self.id = f"{_qualified(service, namespace, partition)}.{place}"
-        if subset:
+        if subset and not peer:
             self.id = f"{subset}.{self.id}"
 
 
@@ -113,6 +113,10 @@ class Graph:
     """All nodes in the chain of one service.
 
     With `plain`, routers and splitters are omitted, as for clients that do not speak HTTP.
+
+    Consul applies a local resolver to the peer's service of the same name, if it has loaded that resolver.
+    Calls that are meant for a peer can then reach a local service. Only the state's checks repeat this, so
+    that they refuse the same entries: they pass `loaded`, which returns the names of these resolvers.
     """
 
     def __init__(
@@ -124,8 +128,10 @@ class Graph:
         plain: bool = False,
         cost_max: int = sys.maxsize,
         partition: str = "",
+        loaded: Callable[[], Container[str]] | None = None,
     ) -> None:
-        self._partition = partition
+        self._partition, self._loaded = partition, loaded
+        self._peer_targets: dict[str, Target] = {}
         self._service, self._datacenter, self._entries = service, datacenter, entries
         self._plain, self._cost_max = plain, cost_max
         self.cost = 0
@@ -291,8 +297,9 @@ class Graph:
                 return self._resolvers[target.id]
             if not target.peer:  # local entries do not describe the service of a peer
                 self._record_protocol(target.service)
-            resolver = None if target.peer else self._entries.resolver(target.service)
-            onward = None if resolver is None else _onward(target, resolver)
+            applies = not target.peer or (self._loaded and target.service in self._loaded())
+            resolver = self._entries.resolver(target.service) if applies else None
+            onward = None if resolver is None else self._onward(target, resolver)
             if onward is None:
                 break
             if target.id in history:
@@ -342,11 +349,37 @@ class Graph:
             return
         node.failover = found = list[str]()
         for alternative in to.alternatives():
-            other = _rewritten(target, alternative)
+            other = self._rewritten(target, alternative)
             if other.id != target.id:
                 found.append(self._resolve(other, is_failover=True).name)
             else:
                 self.spend(_EDGE_COST)
+
+    def _onward(self, target: Target, resolver: ServiceResolverConfigEntry) -> Target | None:
+        """Returns the target to which the resolver redirects; None if the chain ends here."""
+        if resolver.redirect is not None:
+            onward = self._rewritten(target, resolver.redirect)
+            if onward.id != target.id:
+                return onward
+        if not target.subset and resolver.default_subset:
+            to_subset = ServiceResolverRedirect(service_subset=resolver.default_subset)
+            return self._rewritten(target, to_subset)
+        return None
+
+    def _rewritten(self, target: Target, to: ServiceResolverRedirect) -> Target:
+        """Returns the destination of a redirect or failover. For another service, the subset is cleared."""
+        service = to.service or target.service
+        keeps_subset = service == target.service and (self._loaded or not to.peer)
+        found = Target(
+            service,
+            to.service_subset or (target.subset if keeps_subset else ""),
+            to.namespace or target.namespace,
+            to.datacenter or (self._datacenter if target.peer else target.datacenter),
+            target.partition,
+            to.peer or "",
+        )
+        # The ID of a peer's service has no subset, so Consul keeps the first one.
+        return self._peer_targets.setdefault(found.id, found) if to.peer else found
 
 
 def _default_route(router: ServiceRouterConfigEntry) -> ServiceRoute:
@@ -354,30 +387,4 @@ def _default_route(router: ServiceRouterConfigEntry) -> ServiceRoute:
     match = ServiceRouteMatch(ServiceRouteHTTPMatch(path_prefix="/"))
     return ServiceRoute(
         match, ServiceRouteDestination(service=router.name, namespace=DEFAULT_NAMESPACE)
-    )
-
-
-def _onward(target: Target, resolver: ServiceResolverConfigEntry) -> Target | None:
-    """Returns the target to which the resolver redirects; None if the chain ends here."""
-    redirect = resolver.redirect
-    if redirect is not None:
-        onward = _rewritten(target, redirect)
-        if onward.id != target.id:
-            return onward
-    if not target.subset and resolver.default_subset:
-        return _rewritten(target, ServiceResolverRedirect(service_subset=resolver.default_subset))
-    return None
-
-
-def _rewritten(target: Target, to: ServiceResolverRedirect) -> Target:
-    """Returns the destination of a redirect or failover. For another service, the subset is cleared."""
-    service = to.service or target.service
-    subset = target.subset if service == target.service and not to.peer else ""
-    return Target(
-        service,
-        to.service_subset or subset,
-        to.namespace or target.namespace,
-        to.datacenter or target.datacenter,
-        target.partition,
-        to.peer or "",
     )
