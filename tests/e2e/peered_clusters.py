@@ -62,7 +62,9 @@ class Cluster(Mesh):
         token = json.loads(self.primary.put("/v1/acl/token", {"Policies": [{"Name": "operator"}]}))
         self.operator: Api = world.api(self.home, 60, token["SecretID"])
         """The API with the least permissions that manage a peering."""
-        self.configure("mesh", "mesh", Peering={"PeerThroughMeshGateways": True})
+        self.operator.put(
+            "/v1/config", {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}}
+        )
         self.configure("proxy-defaults", "global", MeshGateway={"Mode": "local"})
         self._exported: set[str] = set()
 
