@@ -57,7 +57,7 @@ def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
 
 
 class Servers:
-    """`responses` has a response or an error by `method`, `method name` or `service.datacenter`.
+    """`responses` has a response or an error by `method`, `method name`, `method kind` or `service.datacenter`.
 
     The name ends with `?peer=NAME` for imported services. Other requests hang.
     """
@@ -101,7 +101,8 @@ class Servers:
         name = f"{request.service_name}.{request.datacenter}" if is_health else method
         if peer := getattr(request, "peer_name", ""):
             name = f"{name}?peer={peer}"
-        if (specific := f"{method} {getattr(request, 'name', '')}") in self.responses:
+        about = getattr(request, "name", "") or getattr(request, "service_kind", "")
+        if (specific := f"{method} {about}") in self.responses:
             name = specific
         self.calls.append((name, request))
         await asyncio.sleep(0.001)

@@ -132,6 +132,7 @@ def _registered(
         for upstream in row.service.proxy.upstreams or ():
             if (
                 upstream.datacenter in {"", datacenter}
+                and not upstream.destination_peer
                 and upstream.destination_type != "prepared_query"
             ):
                 if owner == name:

@@ -86,10 +86,9 @@ def _service_chains(domain: str, networks: Iterable[str]) -> list[bytes]:
 def _chains(server_name: str, networks: Iterable[str], *filters: Filter) -> Iterator[bytes]:
     """Envoy never backtracks from a server name, so it refuses callers from all other networks."""
     for network in map(ip_network, networks):
-        source = {"address_prefix": str(network[0]), "prefix_len": {"value": network.prefixlen}}
-        match = {"server_names": [server_name], "source_prefix_ranges": [source]}
-        yield encode(
-            FilterChain(
-                name=f"{server_name} from {network}", filter_chain_match=match, filters=filters
-            )
+        chain = FilterChain(name=f"{server_name} from {network}", filters=filters)
+        chain.filter_chain_match.server_names.append(server_name)
+        chain.filter_chain_match.source_prefix_ranges.add(
+            address_prefix=str(network[0]), prefix_len={"value": network.prefixlen}
         )
+        yield encode(chain)

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from ipaddress import ip_address
+from itertools import islice
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,12 +22,14 @@ from proconsul.domain.mesh.virtual_ips import TAG, VIRTUAL_NETWORK
 from proconsul.domain.options import ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.peering.imported_names import ImportedNames, imported_names
 from proconsul.domain.peering.requests import PeeringQuery
+from proconsul.domain.peering.resources import INSTANCES_MAX
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.registrations import endpoints_of
 from proconsul.mesh.envoy.tls import PeerTrust
 from proconsul.mesh.proxycfg.callers import WITHOUT_PEERING
 from proconsul.mesh.proxycfg.fetch import UNKNOWN_KIND_S
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
 from proconsul.net.local_addresses import is_routable, parse_ip
 from proconsul.net.outbound import addresses_of
@@ -34,11 +38,14 @@ from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
+from proconsul.util.address import host_port
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, map_rows
 
-SERVICES_MAX, ADDRESSES_MAX, HOST_NAMES_MAX = 2048, 64, 16
-"""Limits for each peer. Those for addresses are for each service."""
+HOST_NAMES_MAX = 16
+"""The most names that are resolved for one result. They are those of the peer's mesh gateways."""
+ADDRESSES_MAX = 64
+"""The limit for one service, or for the servers of one peer."""
 LOOKUP_TIMEOUT_S = 2.0
 REFRESH_NS = 5_000_000_000
 """A result with host names is fetched and resolved again after this time."""
@@ -125,12 +132,12 @@ def _by_service(
     peer: str, rows: Iterable[catalog.CheckServiceNode]
 ) -> Steps[dict[str, ImportedService]]:
     grouped: dict[str, list[catalog.CheckServiceNode]] = {}
-    for row in rows:
+    for row in islice(rows, INSTANCES_MAX):
         # A server without peering ignores the peer's name, and responds with the local service.
         if go_lower(row.service.peer_name or "") == go_lower(peer):
             grouped.setdefault(catalog.connect_target(row.service), []).append(row)
     found = {}
-    for name in sorted(grouped.keys() - {""})[:SERVICES_MAX]:
+    for name in sorted(grouped.keys() - {""}):
         found[name] = _service_of(name, grouped[name][:ADDRESSES_MAX])
         yield
     return found
@@ -173,10 +180,13 @@ async def resolve(
         with suppress(OSError, ValueError):
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                 found = set(await addresses_of(name, f"peer {peer}"))
-            known[name] = {address for address in found if ":" not in address} or found
+            preferred = [address for address in found if ":" not in address] or found
+            known[name] = set(sorted(preferred)[:ADDRESSES_MAX])
 
     await run_concurrently("lookups", map(look_up, _host_names(groups.values())[:HOST_NAMES_MAX]))
-    by_group = {group: _by_address(group, known) for group in set(groups.values())}
+    distinct = list(set(groups.values()))
+    resolved = await run_steps(map_rows(distinct, partial(_by_address, addresses=known)))
+    by_group = dict(zip(distinct, resolved, strict=True))
     return {key: by_group[group] for key, group in groups.items()}
 
 
@@ -190,10 +200,26 @@ def _by_address(endpoints: Endpoints, addresses: Mapping[str, set[str]]) -> Endp
     return tuple(sorted(found)[:ADDRESSES_MAX])
 
 
-def is_reachable(host: str, own_address: str) -> bool:
-    """Returns False for an IP address that leads to the proxy's own machine or link, and not to a peer.
+def reachable(
+    peer: str,
+    endpoints: Collection[ClusterEndpoint],
+    own_address: str,
+    inputs: ProxyInputs,
+    is_ours: Callable[[ClusterEndpoint], bool] = lambda _: False,
+) -> Endpoints:
+    """Leaves out the addresses that lead to the proxy's own machine or link, where a call could loop.
 
     A proxy whose agent advertises a loopback address has all its neighbours on that machine.
     """
-    ips = parse_ip(host), parse_ip(own_address)
-    return is_routable(host) or all(ip is not None and ip.is_loopback for ip in ips)
+    own_ip = parse_ip(own_address)
+    is_on_one_machine = own_ip is not None and own_ip.is_loopback
+    refused = {
+        row
+        for row in endpoints
+        if is_ours(row)
+        or not (is_routable(row.host) or (is_on_one_machine and ip_address(row.host).is_loopback))
+    }
+    if first := min(refused, default=None):  # one line, since the peer decides how many there are
+        part = f"the address {host_port((first.host, first.port))} of the peer {peer}"
+        inputs.leave_out(part, "it is local to us, so the peer has to advertise another one")
+    return tuple(row for row in endpoints if row not in refused)

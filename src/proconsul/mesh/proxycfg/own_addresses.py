@@ -41,7 +41,7 @@ class Addresses(NamedTuple):
 class OwnAddresses(NamedTuple):
     """All addresses of this datacenter."""
 
-    parts: list[Addresses]
+    hosts: frozenset[str]
     gateways: frozenset[tuple[str, int]]
     """Where our mesh gateways are reached, also from the WAN. A route to them would loop."""
     proxy_networks: tuple[str, ...]
@@ -50,7 +50,7 @@ class OwnAddresses(NamedTuple):
         """Returns True if a peer's endpoint would lead back into this datacenter."""
         names = {(endpoint.host, endpoint.port), (endpoint.name.lower(), endpoint.port)}
         is_gateway = not names.isdisjoint(self.gateways)
-        return is_gateway or any(endpoint.host in part.hosts for part in self.parts)
+        return is_gateway or endpoint.host in self.hosts
 
 
 def own_addresses(inputs: ProxyInputs) -> Steps[OwnAddresses]:
@@ -60,8 +60,8 @@ def own_addresses(inputs: ProxyInputs) -> Steps[OwnAddresses]:
         callers.append((yield from inputs.derive(number, _of_shard, shard)))
     networks = frozenset().union(*(part.networks for part in callers))
     gateways = inputs.get(gateway_ports) or frozenset()
-    parts = [*callers, inputs.get(nodes) or Addresses()]
-    return OwnAddresses(parts, gateways, (yield from inputs.derive(0, _summarised, networks)))
+    hosts = (inputs.get(nodes) or Addresses()).hosts.union(*(part.hosts for part in callers))
+    return OwnAddresses(hosts, gateways, (yield from inputs.derive(0, _summarised, networks)))
 
 
 def configured_networks(

@@ -7,7 +7,6 @@ no route leads back into our own datacenter (ADR 46). Without peers, only two qu
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import cache
 from operator import attrgetter
 
 from msgspec import Struct
@@ -35,11 +34,11 @@ from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
-from proconsul.util.address import host_port, parse_host_port
+from proconsul.util.address import parse_host_port
 from proconsul.util.steps import Steps
 
-_Filter = Callable[[str, Endpoints], Endpoints]
-"""It takes the name of a peer and its endpoints, and returns the permitted ones."""
+_Filter = Callable[[str, dict[str, Endpoints]], dict[str, Endpoints]]
+"""It takes the name of a peer and its endpoints by server name, and returns the permitted ones."""
 
 
 class DialedPeer(Struct, frozen=True):
@@ -121,19 +120,11 @@ def collect_peer_routes(
         return None
     own = yield from own_addresses.own_addresses(inputs)
 
-    @cache  # all services of a peer have the same gateways
-    def usable(peer: str, endpoints: Endpoints) -> Endpoints:
-        refused = {
-            row
-            for row in endpoints
-            if own.includes(row) or not imports.is_reachable(row.host, agent.address)
-        }
-        for row in refused:
-            part = f"the address {host_port((row.host, row.port))} of the peer {peer}"
-            inputs.leave_out(
-                part, "it leads into our own datacenter, so ask the peer to correct it"
-            )
-        return permitted(GATEWAYS, tuple(row for row in endpoints if row not in refused))
+    def usable(peer: str, found: dict[str, Endpoints]) -> dict[str, Endpoints]:
+        listed = {row for endpoints in found.values() for row in endpoints}
+        outside = imports.reachable(peer, listed, agent.address, inputs, own.includes)
+        allowed = set(permitted(GATEWAYS, outside))
+        return {name: tuple(filter(allowed.__contains__, rows)) for name, rows in found.items()}
 
     services: dict[str, dict[str, Endpoints]] = {}
     for peer in peers:
@@ -162,20 +153,22 @@ def _add_imported(
         return
     by_name = services.setdefault(domain, {})
     imported = inputs.get_section(f"the services of the peer {peer}", imports.services, peer)
+    routes = {}
     for found in (imported or {}).values():
         if found.names is None or found.names.trust_domain != domain:
             inputs.leave_out(f"a service of the peer {peer}", imports.REFUSED_NAMES)
         elif found.names.sni in by_name:
-            reason = "an older peering has this name, so call it with the gateway mode remote"
-            inputs.leave_out(f"{found.names.sni} of the peer {peer}", reason)
+            reason = "an older peering has its server name, so call it with the gateway mode remote"
+            inputs.leave_out(f"a service of the peer {peer}", reason)
         else:
-            by_name[found.names.sni] = usable(peer, found.endpoints)
+            routes[found.names.sni] = found.endpoints
+    by_name |= usable(peer, routes)
 
 
 def _servers(
     dialed: Iterable[DialedPeer], own_domains: tuple[str, ...], usable: _Filter, inputs: ProxyInputs
 ) -> Destinations:
-    servers = {}
+    servers: dict[str, Endpoints] = {}
     for peer in dialed:
         part = f"the route to the servers of the peer {peer.name}"
         if domain_of_servers(peer.server_name) in ("", *own_domains):
@@ -183,5 +176,5 @@ def _servers(
         elif peer.server_name in servers:
             inputs.leave_out(part, "an older peering has their name, so delete one of the two")
         else:
-            servers[peer.server_name] = usable(peer.name, peer.endpoints)
+            servers |= usable(peer.name, {peer.server_name: peer.endpoints})
     return servers

@@ -16,7 +16,6 @@ from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.imports import ImportedService
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
-from proconsul.util.address import host_port
 
 _NOBODY = "spiffe://peer.invalid/nobody"
 """A cluster without an identity would accept every certificate. It has no endpoints either."""
@@ -92,13 +91,5 @@ class PeerTargets:
         return tuple(replace(row, healthy=False) for row in gateways)
 
     def _direct(self, peer: str, endpoints: imports.Endpoints) -> imports.Endpoints:
-        """A call to one of the proxy's own listeners would loop."""
-        usable = tuple(
-            row for row in endpoints if imports.is_reachable(row.host, self._agent.address)
-        )
-        for row in set(endpoints).difference(usable):
-            part = f"the address {host_port((row.host, row.port))} of the peer {peer!r}"
-            self._inputs.leave_out(
-                part, "it is loopback or link-local, so correct its gateway's WAN address"
-            )
-        return self._permitted(GATEWAYS, usable)
+        outside = imports.reachable(peer, endpoints, self._agent.address, self._inputs)
+        return self._permitted(GATEWAYS, outside)

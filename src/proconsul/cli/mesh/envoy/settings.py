@@ -39,6 +39,15 @@ _GRPC_TAGS = (
     {"tag_name": "envoy.grpc_bridge_method", "regex": _GRPC + r".+\.(([^.]+)\.)\w+$"},
 )
 """Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
+_PEERED = r"^(?:tcp|http)\.upstream_peered\.({}\.default\.{}\.)"
+_PEER_TAGS = (
+    {
+        "tag_name": "consul.destination.peer",
+        "regex": r"^cluster\.([^.]+\.default\.([^.]+)\.external\.[^.]+\.consul\.)",
+    },
+    {"tag_name": "consul.upstream.service", "regex": _PEERED.format("([^.]+)", "[^.]+")},
+    {"tag_name": "consul.upstream.peer", "regex": _PEERED.format("[^.]+", "([^.]+)")},
+)
 _FAILOVER_TAG = {
     "tag_name": "consul.failover.target",
     "regex": r"^cluster\.(?:[^.]+\.){5,6}consul\.zone\.([^.]+\.(.+)\.)upstream_rq_",
@@ -137,6 +146,7 @@ def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     for place, part in enumerate(_UPSTREAM_PARTS):
         pattern = _UPSTREAM.format(*plain[:place], "([^.]+)", *plain[place + 1 :])
         yield {"tag_name": f"consul.upstream.{part}", "regex": f"^(?:tcp|http){pattern}"}
+    yield from _PEER_TAGS
 
 
 def _fixed_tags(bootstrap: Bootstrap, settings: Settings) -> list[dict[str, str]]:

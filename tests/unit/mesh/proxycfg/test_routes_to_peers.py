@@ -1,0 +1,147 @@
+"""What a mesh gateway routes to cluster peers, and for whom. The time is virtual."""
+
+from __future__ import annotations
+
+import pytest
+from envoy.config.listener.v3.listener_pb2 import Listener
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.peering.requests import IndexedPeerings
+from proconsul.domain.peering.types import TERMINATED, Peering
+from proconsul.mesh.envoy.resources import CLUSTER, LISTENER
+from proconsul.mesh.proxycfg.own_addresses import NETWORKS_MAX
+from proconsul.rpc import methods
+from tests.support.imports_support import (
+    GATEWAY,
+    addresses,
+    bundle,
+    decoded,
+    imported,
+    sources,
+)
+from tests.support.peer_support import root
+from tests.support.proxy_support import sidecar_row
+from tests.unit.mesh.proxycfg.test_calling_peers import serving
+
+pytestmark = pytest.mark.virtual_time
+EAST, EAST_DB = "*.external.east.consul", "db.default.default.us.external.east.consul"
+OUR_SERVERS, EAST_SERVERS = "server.dc1.peering.t.consul", "server.dc1.peering.east.consul"
+
+
+async def test_only_the_networks_of_our_proxies_may_call_a_peers_service() -> None:
+    hosts = ("10.0.0.5", "10.0.0.6", "10.3.1.5", "8.8.8.8", "fd00::5", "name.example")
+    ingress = c.ServiceDump(nodes=[sidecar_row("in", "10.4.0.1")])
+    async with serving(GATEWAY) as cluster:
+        cluster.register(*(sidecar_row("db", host) for host in hosts))
+        cluster.servers.set(f"{methods.INTERNAL_SERVICE_DUMP} {c.INGRESS_GATEWAY}", ingress)
+        found = await cluster.resources()
+    assert addresses(found, EAST_DB) == ["198.51.100.1:8443"]
+    assert sources(found, EAST) == [
+        "10.0.0.0/24", "10.3.1.0/24", "10.4.0.0/24", "8.8.8.8/32", "fd00::/64",
+    ]  # fmt: skip
+
+
+async def test_no_filter_chain_changes_when_callers_services_and_peers_are_added() -> None:
+    async with serving(GATEWAY) as cluster:
+        before = await cluster.resources()
+        cluster.register(sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.0.0.6"))
+        cluster.peer(bundle("east"), imported("api", "east"))
+        assert (await cluster.resources()).of_type(LISTENER) == before.of_type(LISTENER)
+        cluster.register(sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.1.0.6"))
+        cluster.peer(bundle("north"), imported("db", "north"))
+        after = await cluster.resources()
+    (old,), (new,) = (decoded(found, Listener).values() for found in (before, after))
+    assert all(chain in new.filter_chains for chain in old.filter_chains)
+
+
+async def test_many_networks_are_summarised() -> None:
+    hosts = (f"10.{number // 200}.{number % 200}.1" for number in range(NETWORKS_MAX + 1))
+    async with serving(GATEWAY) as cluster:
+        cluster.register(*(sidecar_row("db", host) for host in hosts))
+        assert sources(await cluster.resources(), EAST) == ["10.0.0.0/16", "10.1.0.0/16"]
+
+
+@pytest.mark.parametrize(
+    ("setting", "expected"), [(["10.9.0.1/16", "10.9.0.0/16"], ["10.9.0.0/16"]), ("typo", [])]
+)
+async def test_a_setting_replaces_the_networks(setting: object, expected: list[str]) -> None:
+    proxy = c.ConnectProxyConfig(config={"peering_source_cidrs": setting})
+    async with serving(replace(GATEWAY, proxy=proxy)) as cluster:
+        cluster.peer_through_gateways()
+        cluster.dial((EAST_SERVERS, ["198.51.100.1:8443"]))
+        found = await cluster.resources()
+    assert sources(found, EAST) == sources(found, EAST_SERVERS) == expected
+
+
+@pytest.mark.parametrize(
+    ("host", "port"),
+    [
+        ("10.0.0.5", 22), ("::ffff:10.0.0.5", 22), ("10.7.0.1", 8500), ("127.0.0.1", 19000), ("::1", 19000),
+        ("0.0.0.0", 80), ("169.254.169.254", 80), ("10.0.0.9", 8443), ("203.0.113.9", 443),
+    ],
+)  # fmt: skip
+async def test_no_route_to_a_peer_leads_back_into_our_datacenter(host: str, port: int) -> None:
+    gateway = replace(GATEWAY, tagged_addresses={"wan": c.ServiceAddress("203.0.113.9", 443)})
+    async with serving(gateway) as cluster:
+        cluster.register(sidecar_row("db", "10.0.0.5"), gateway=gateway)
+        cluster.peer_through_gateways()
+        cluster.peer(bundle("east"), imported("db", "east"), imported("db", "east", host, port))
+        cluster.dial((EAST_SERVERS, ["198.51.100.1:8443", f"[{host}]:{port}", "no port"]))
+        found = await cluster.resources()
+    assert addresses(found, EAST_DB) == addresses(found, EAST_SERVERS) == ["198.51.100.1:8443"]
+
+
+async def test_streams_pass_gateways_only_if_the_mesh_entry_says_so() -> None:
+    async with serving(GATEWAY) as cluster:
+        cluster.run_servers("10.0.0.2", "10.0.0.3")
+        cluster.dial((EAST_SERVERS, ["198.51.100.1:8443"]))
+        assert not any(".peering." in name for name in (await cluster.resources()).of_type(CLUSTER))
+        cluster.peer_through_gateways()
+        found = await cluster.resources()
+    assert addresses(found, OUR_SERVERS) == ["10.0.0.2:8503", "10.0.0.3:8503"]
+    assert sources(found, OUR_SERVERS) == [""]
+    assert sources(found, EAST_SERVERS) == ["10.0.0.2/32", "10.0.0.3/32"]
+
+
+async def test_servers_of_consul_list_the_dialed_peers() -> None:
+    active = Peering(
+        name="a",
+        peer_server_name=EAST_SERVERS,
+        manual_server_addresses=["192.0.2.2:1"],
+        create_index=2,
+    )
+    ended = replace(
+        active, name="b", state=TERMINATED, manual_server_addresses=["192.0.2.1:1"], create_index=1
+    )
+    async with serving(GATEWAY) as cluster:
+        cluster.peer_through_gateways()
+        cluster.servers.set(methods.INTERNAL_DIALED_PEERINGS, UnknownMethodError())
+        cluster.servers.set(
+            methods.PEERING_LIST, IndexedPeerings(peerings=[ended, active, Peering(name="c")])
+        )
+        assert addresses(await cluster.resources(), EAST_SERVERS) == ["192.0.2.2:1"]
+
+
+async def test_a_name_stays_with_the_oldest_peering() -> None:
+    copy = imported("db", "east", "198.51.100.66")
+    async with serving(GATEWAY) as cluster:
+        cluster.peer_through_gateways()
+        cluster.dial(
+            (EAST_SERVERS, ["198.51.100.1:8443"]), (EAST_SERVERS.upper(), ["198.51.100.66:1"])
+        )
+        twin = bundle("a-twin", "east.consul", [root("east")])
+        cluster.peer(twin, replace(copy, service=replace(copy.service, peer_name="a-twin")))
+        found = await cluster.resources()
+    assert addresses(found, EAST_DB) == addresses(found, EAST_SERVERS) == ["198.51.100.1:8443"]
+    assert sources(found, EAST) == ["10.0.0.0/24"]
+
+
+async def test_a_gateway_without_peers_does_not_follow_the_machines_of_its_datacenter() -> None:
+    async with serving(GATEWAY) as cluster:
+        cluster.delete("east")
+        cluster.delete("west")
+        await cluster.resources()
+    called = {name for name, _ in cluster.servers.calls}
+    assert called.isdisjoint({methods.CATALOG_LIST_NODES, methods.INTERNAL_DIALED_PEERINGS})
