@@ -1,4 +1,4 @@
-"""Scripted servers of a cluster that calls its peers. They return what only a leader of Consul would store."""
+"""Scripted servers of a cluster that calls its peers. They can return whatever a leader of Consul stores."""
 
 from __future__ import annotations
 
@@ -131,14 +131,16 @@ class Importer:
         mesh = entry("mesh", "mesh", Peering={"PeerThroughMeshGateways": True})
         self.servers.set(f"{methods.CONFIG_ENTRY_GET} mesh", ConfigEntryResponse(entry=mesh))
 
-    def route(self, service: str, *entries: Any) -> None:
-        response = DiscoveryChainResponse(chain=chain_of(service, *entries))
+    def route(self, service: str, *entries: Any, mode: str = "") -> None:
+        response = DiscoveryChainResponse(chain=chain_of(service, *entries, mode=mode))
         self.servers.set(f"{methods.DISCOVERY_CHAIN_GET} {service}", response)
 
-    def fail_over(self, *peers: str) -> None:
+    def fail_over(self, *peers: str, mode: str = "") -> None:
         """Lets the local `db` fail over to the peers."""
         targets = [{"Peer": peer} for peer in peers]
-        self.route("db", entry("service-resolver", "db", Failover={"*": {"Targets": targets}}))
+        self.route(
+            "db", entry("service-resolver", "db", Failover={"*": {"Targets": targets}}), mode=mode
+        )
 
 
 def decoded(resources: ResourceSet, type_: type[M]) -> dict[str, M]:
@@ -155,7 +157,7 @@ def addresses(resources: ResourceSet, cluster: str) -> list[str]:
 
 
 def verification(cluster: Cluster) -> tuple[str, str, list[str]]:
-    """Returns the server name of a cluster, the secret with its roots, and the identities that may respond."""
+    """Returns the server name of a cluster, the secret with its roots, and the accepted identities."""
     context = UpstreamTlsContext.FromString(cluster.transport_socket.typed_config.value)
     combined = context.common_tls_context.combined_validation_context
     names = combined.default_validation_context.match_typed_subject_alt_names

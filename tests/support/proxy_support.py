@@ -57,7 +57,7 @@ def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
 
 
 class Servers:
-    """`responses` has a response or an error by `method`, `method name`, `method kind` or `service.datacenter`.
+    """`responses` has a result or an error by `method`, `method name|kind` or `service.datacenter`.
 
     The name ends with `?peer=NAME` for imported services. Other requests hang.
     """

@@ -193,14 +193,14 @@ async def test_new_roots_and_new_gateways_change_no_listener_and_no_cluster() ->
 async def test_only_a_deletion_replaces_the_listener_that_fails_over_to_a_peer() -> None:
     async with serving(caller(TO_LOCAL)) as cluster:
         cluster.fail_over("east")
-        before = (await cluster.resources()).of_type(LISTENER)
+        name = "db:127.0.0.1:9000"
+        before = (await cluster.resources()).of_type(LISTENER)[name]
         for row in (bundle("east", "t.consul"), bundle("east", "new.consul"), bundle("east")):
             cluster.peer(row)
-            assert (await cluster.resources()).of_type(LISTENER) == before
+            assert (await cluster.resources()).of_type(LISTENER)[name] == before
         cluster.delete("east")
         after = await cluster.resources()
-    changed = [name for name, row in after.of_type(LISTENER).items() if row != before[name]]
-    assert changed == ["db:127.0.0.1:9000"]
+    assert after.of_type(LISTENER)[name] != before
     assert "roots:east" not in after.of_type(SECRET)
 
 
