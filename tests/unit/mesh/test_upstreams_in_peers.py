@@ -32,6 +32,7 @@ from tests.support.imports_support import (
     upstream,
 )
 from tests.support.mesh_in_memory import MeshInMemory, settle
+from tests.support.proxy_support import chain_of
 
 EAST_DB = "db.default.east.external.east.consul"
 
@@ -75,6 +76,13 @@ def test_a_target_in_a_peer_has_no_datacenter_or_subset(
     fields: dict[str, Any], problem: str
 ) -> None:
     assert problem in next(entry("service-resolver", "db", **fields).problems())
+
+
+def test_a_target_in_a_peer_ends_the_chain() -> None:
+    alias = entry("service-resolver", "alias", Redirect={"Service": "db", "Peer": "east"})
+    local = entry("service-resolver", "db", Redirect={"Service": "other"})
+    (target,) = (chain_of("alias", alias, local).targets or {}).values()
+    assert (target.service, target.peer) == ("db", "east")
 
 
 def test_an_override_applies_to_one_peer_and_no_entry_sets_the_protocol_of_a_peer() -> None:

@@ -15,10 +15,12 @@ from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
+from proconsul.domain.mesh.config_entries.kinds import ServiceResolverConfigEntry
 from proconsul.mesh.config_entries.admission import OF_CHAINS, check_chain_sizes
 from proconsul.net.local_addresses import is_routable
 from proconsul.runtime.scope import TaskScope
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, Table
+from proconsul.state.tables import entry_key
 from proconsul.util.address import is_ip
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
@@ -58,6 +60,41 @@ def entries_where(kind: str, is_affected: Callable[[Any], object] = bool) -> Det
         "/".join(key)
         for key, entry in findings.store.tables.config_entries.items()
         if key[0] == kind and is_affected(entry)
+    )
+
+
+def peerings(findings: Findings) -> Iterator[str]:
+    return (f"peering/{name}" for name in findings.store.tables.peerings)
+
+
+def resolved_peer_targets(findings: Findings) -> Iterator[str]:
+    """Yields the resolvers with a target in a peer to which Consul applies a local resolver, too."""
+    entries = findings.store.tables.config_entries
+
+    def is_affected(entry: Any) -> bool:
+        failovers = (to for rule in (entry.failover or {}).values() for to in rule.targets or ())
+        local = (
+            (entries.get(entry_key(entry.kind, to.service or entry.name)), to is entry.redirect)
+            for to in (entry.redirect, *failovers)
+            if to and to.peer
+        )
+        return any(
+            row.default_subset
+            or (row is not entry and (row.redirect or (is_redirect and row.failover)))
+            for row, is_redirect in local
+            if isinstance(row, ServiceResolverConfigEntry)
+        )
+
+    return iter(entries_where("service-resolver", is_affected)(findings))
+
+
+def tagged_imports(findings: Findings) -> Iterator[str]:
+    return (
+        f"service/{service.service} of the peer {peer}"
+        for peer, catalog in findings.store.tables.imported.items()
+        for services in catalog.services.values()
+        for service in services.values()
+        if "virtual" in (service.tagged_addresses or ())
     )
 
 

@@ -190,6 +190,20 @@ DIFFERENCES = (
         "Clusters for failover have other names",
         d.entries_where("service-resolver", attrgetter("failover")),
     ),
+    Difference("A gateway's routes to peers accept only callers of its own datacenter", d.peerings),
+    Difference("A target in a peer ends the discovery chain", d.resolved_peer_targets),
+    Difference(
+        "A transparent proxy calls an imported service only by its virtual IP", d.tagged_imports
+    ),
+    Difference(
+        "An upstream's own protocol overrides the one that its peer announces",
+        d.services_where(
+            lambda service: any(
+                row.destination_peer and (row.config or {}).get("protocol")
+                for row in service.proxy.upstreams or ()
+            )
+        ),
+    ),
     Difference(
         "X-Forwarded-Client-Cert describes only the caller",
         d.with_protocol("http", "http2", "grpc"),
