@@ -51,7 +51,8 @@ from proconsul.util.steps import Steps
 TAGGED_MAX, DIRECT_MAX = 32, 1024
 """Limits for the addresses from one service's registrations, because all upstreams share one listener."""
 IMPORTED_MAX = 1024
-"""The limit for the imported services in that listener. Each peer gets an equal share."""
+"""The limit for the filter chains of imported services in that listener, which repeats them for each port of
+a `Destination`. Each peer gets an equal share."""
 
 
 class _Allowed(NamedTuple):
@@ -172,9 +173,10 @@ def collect_transparent(
             section.value = list(_claims(implicit, collector, inputs))
         claims += section.value or ()
         yield
+    ports = {0, *(claim.dialed.port for claim in claims)}
     for peer in allowed.peers:  # they come last, so that a local service keeps its address
         with inputs.section(f"the services of the peer {peer}") as section:
-            limit = IMPORTED_MAX // len(allowed.peers)
+            limit = IMPORTED_MAX // (len(allowed.peers) * len(ports))
             section.value = yield from _peer_claims(proxy, peer, limit, collector, inputs)
         claims += section.value or ()
     targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}

@@ -102,14 +102,10 @@ class Upstreams:
             overrides = replace(overrides, override_protocol=found.names.protocol)
         gateway = overrides.override_mesh_gateway
         target = chains.DiscoveryTarget(service=name, peer=peer, mesh_gateway=gateway)
-        chain, resolved = (
-            _chain_to(target, overrides),
-            self.peers.target(peer, name, found, gateway.mode),
-        )
-        named = replace(target, name=self._peer_cluster(chain, name, resolved))
-        return ResolvedUpstream(
-            replace(chain, targets={name: named}), {name: resolved}, wanted.config
-        )
+        resolved = self.peers.target(peer, name, found, gateway.mode)
+        cluster = self._peer_cluster(_chain_to(target, overrides), name, resolved)
+        chain = _chain_to(replace(target, name=cluster), overrides)
+        return ResolvedUpstream(chain, {name: resolved}, wanted.config)
 
     def _peer_cluster(
         self, chain: chains.CompiledDiscoveryChain, key: str, resolved: UpstreamTarget
@@ -117,13 +113,10 @@ class Upstreams:
         """Returns Consul's name, unless another upstream has it for a cluster that works differently."""
         target, domain = (chain.targets or {})[key], resolved.roots and resolved.roots.domain
         name = peer_cluster(target.service, target.peer or "", domain or "unknown")
-        if (
-            node := (chain.nodes or {}).get(f"{chains.RESOLVER}:{key}")
-            or (chain.nodes or {}).get(key)
-        ) is None:
+        resolvers = (node.resolver for node in (chain.nodes or {}).values() if node.resolver)
+        if (resolver := next((row for row in resolvers if row.target == key), None)) is None:
             return name  # a failover target has no cluster of this name
-        failover = node.resolver and node.resolver.failover
-        settings = repr((chain.protocol, target.mesh_gateway.mode == "local", failover))
+        settings = repr((chain.protocol, target.mesh_gateway.mode == "local", resolver.failover))
         if self._owners.setdefault(name, settings) == settings:
             return name
         return f"{digest_of(settings.encode(errors='replace'), 4)}~{name}"
@@ -181,10 +174,8 @@ class Upstreams:
         found = self._inputs.get(fetch.prepared_query, name, datacenter)
         if found is not None and found.peer:
             selected = {(row.host, row.port) for row in found.endpoints}
-            imported, mode = (
-                self.peers.service(found.peer, found.service),
-                mode or self._configured_mode(found),
-            )
+            imported = self.peers.service(found.peer, found.service)
+            mode = mode or self._configured_mode(found)
             resolved = self.peers.target(found.peer, found.service, imported, mode, selected)
             return ResolvedUpstream(chain, {name: resolved}, wanted.config)
         if found is not None:
@@ -198,10 +189,8 @@ class Upstreams:
         return ResolvedUpstream(chain, targets, wanted.config, self._may_detour(targets))
 
     def _may_detour(self, targets: dict[str, UpstreamTarget]) -> bool:
-        remote = {row.datacenter for row in targets.values() if row.is_routed_by_sni} - {
-            self._datacenter,
-            "",
-        }
+        remote = {row.datacenter for row in targets.values() if row.is_routed_by_sni}
+        remote -= {self._datacenter, ""}  # a target in a peer has no datacenter
         if not remote:
             return False
         return not remote.isdisjoint(self._inputs.get(fetch.with_detours) or ())

@@ -20,11 +20,11 @@ from proconsul.domain.mesh.config_entries.messages import (
 )
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.mesh.requests import PeeredServiceName
-from proconsul.domain.mesh.virtual_ips import TAG
+from proconsul.domain.mesh.virtual_ips import TAG, IndexedImplicitUpstreams
 from proconsul.domain.peering.requests import IndexedPeeredServices
 from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, SECRET, ResourceSet
-from proconsul.mesh.proxycfg import imports
+from proconsul.mesh.proxycfg import imports, transparent
 from proconsul.rpc import methods
 from tests.support.imports_support import (
     LOCAL_DB,
@@ -275,3 +275,27 @@ async def test_with_servers_of_consul_a_peer_gets_only_the_virtual_ip_that_they_
     ]
     assert claimed == ["240.0.0.7"]
     assert addresses(found, EAST_DB) == ["198.51.100.1:8443"]
+
+
+async def test_a_peer_with_many_services_leaves_room_for_other_peers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def at(address: str, row: c.CheckServiceNode) -> c.CheckServiceNode:
+        return replace(
+            row, service=replace(row.service, tagged_addresses={TAG: c.ServiceAddress(address)})
+        )
+
+    monkeypatch.setattr(transparent, "IMPORTED_MAX", 6)
+    async with serving(caller(mode=c.TRANSPARENT)) as cluster:
+        cluster.peer(
+            bundle("east"), *(at(f"240.0.1.{n}", imported(f"s{n}", "east")) for n in range(9))
+        )
+        cluster.peer(bundle("west"), at("240.0.0.1", imported("db", "west")))
+        cluster.servers.set(
+            methods.INTERNAL_IMPLICIT_UPSTREAMS, IndexedImplicitUpstreams(peers=("east", "west"))
+        )
+        names = (await cluster.resources()).of_type(CLUSTER)
+    assert [sum(f".{peer}.external." in name for name in names) for peer in ("east", "west")] == [
+        3,
+        1,
+    ]
