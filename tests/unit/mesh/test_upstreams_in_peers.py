@@ -12,6 +12,8 @@ from msgspec.structs import replace
 
 from proconsul.cli.errors import CommandError
 from proconsul.cli.mesh.builtin_proxy.config import from_registration
+from proconsul.config.decode import decode
+from proconsul.config.schema import SERVICE
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.validate import _wrong_upstreams
 from proconsul.domain.errors import PermissionDeniedError
@@ -48,6 +50,12 @@ def test_an_upstream_names_a_peer_or_a_datacenter_and_each_peer_once() -> None:
         (replace(east, local_bind_port=9), "duplicates"),
     ):
         assert text in "".join(_wrong_upstreams([east, wrong]))
+
+
+def test_a_file_can_name_the_peer_of_an_upstream() -> None:
+    row = {"destination_name": "db", "destination_peer": "east", "local_bind_port": 1}
+    found = decode({"proxy": {"upstreams": [row]}}, SERVICE, "web.hcl")
+    assert found["proxy"]["upstreams"][0]["destination_peer"] == "east"
 
 
 @pytest.mark.parametrize(

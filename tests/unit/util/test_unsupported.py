@@ -58,7 +58,6 @@ def test_a_request_for_a_missing_feature_names_it(path: str, body: Any, feature:
 @pytest.mark.parametrize(
     ("proxy", "error"),
     [
-        ({"upstreams": [{"destination_peer": "a"}]}, "destination_peer.*Cluster peering"),
         ({"envoy_extensions": [{"name": "builtin/lua"}]}, "envoy_extensions.*Envoy extensions"),
     ],
 )

@@ -85,7 +85,7 @@ def test_an_entry_comes_back_as_it_was_written(written: dict[str, Any], later: s
         ),
         (route(ResponseHeaders={"Set": {"a": "5%"}}), "write %%"),
         (route(ResponseHeaders={"Set": {"a": "b\r\nc: d"}}), "printable"),
-        (failover(Targets=[{"Peer": "other"}]), "peering is not supported"),
+        (failover(Targets=[{"Peer": "a", "Datacenter": "b"}]), "Peer cannot be set with"),
         (failover(Targets=[{"ServiceSubset": "v9"}]), "not a valid subset"),
         (
             failover(Targets=[{"Service": "b"}], Datacenters=["dc2"]),
