@@ -58,8 +58,8 @@ class Upstreams:
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
         if peer := wanted.destination_peer:
-            found = self.peers.service(peer, wanted.destination_name)
-            return self.of_peer(wanted, found, default_mode)
+            imported = self.peers.service(peer, wanted.destination_name)
+            return self.of_peer(wanted, imported, default_mode)
         chain = self._inputs.get(
             fetch.chain, wanted.destination_name, overrides, self._shares_routes
         )
