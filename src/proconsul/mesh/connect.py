@@ -1,7 +1,7 @@
 """Gives certificates to services of the mesh, and tells who may connect to them.
 
-The latter follows `agent/connect_auth.go`: intentions decide, then ACLs. Unlike there, the client must
-be in our trust domain, so that a service of another cluster does not pass for ours.
+The latter follows `agent/connect_auth.go`: intentions decide, then ACLs. Like there, it leaves the
+client's trust domain to TLS, unless the datacenter has cluster peers, whose services must not pass for ours.
 """
 
 from __future__ import annotations
@@ -90,21 +90,10 @@ class AgentConnect:
         if not isinstance(client, spiffe.SpiffeServiceId):
             raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
         (await self._authorizer(token)).require("service:write", target)
-        intentions, removed, meta = await self._intentions(target, token)
-        roots, _ = await self._cache.get(
-            CA_ROOTS, DCSpecificRequest(datacenter=self._identity.datacenter)
-        )
-        if client.host.lower() not in roots.trust_domains:
-            return False, "Only services of this cluster's trust domain may connect", meta
-        if client.datacenter in removed:
-            return (
-                False,
-                f"The datacenter {client.datacenter} was removed from the federation",
-                meta,
-            )
-        if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
-            return False, "Only services of the namespace default may connect", meta
-        for intention in intentions:
+        found, meta = await self._intentions(target, token)
+        if refusal := await self._refusal(client, found):
+            return False, refusal, meta
+        for intention in (found.matches or [])[0] or ():
             if (allowed := ixn.decides(intention, client.namespace, client.service)) is not None:
                 layer = "L7" if intention.permissions else "L4"
                 reason = f"Matched {layer} intention: {intention.summary}"
@@ -118,19 +107,29 @@ class AgentConnect:
         allowed = (await self._authorizer("")).intention_default_allow()
         return allowed, "Default behavior configured by ACLs", meta
 
-    async def _intentions(
-        self, target: str, token: str
-    ) -> tuple[list[ixn.Intention], tuple[str, ...], CacheMeta]:
-        """The intentions for `target`, of which the first match decides, and the removed datacenters."""
+    async def _refusal(self, client: spiffe.SpiffeServiceId, found: ixn.IndexedIntentionMatches) -> str:
+        """Returns why no intention applies to the client, or ""."""
+        if found.has_peers:
+            roots, _ = await self._cache.get(CA_ROOTS, DCSpecificRequest(datacenter=self._identity.datacenter))
+            if client.host.lower() not in roots.trust_domains:
+                return "Only services of this cluster's trust domain may connect"
+        if client.datacenter in (found.removed_datacenters or ()):
+            return f"The datacenter {client.datacenter} was removed from the federation"
+        if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
+            return "Only services of the namespace default may connect"
+        return ""
+
+    async def _intentions(self, target: str, token: str) -> tuple[ixn.IndexedIntentionMatches, CacheMeta]:
+        """Returns a response with one list: the intentions for `target`, of which the first match decides."""
         entries = [mr.IntentionMatchEntry(namespace=spiffe.DEFAULT_NAMESPACE, name=target)]
         request = mr.IntentionQueryRequest(
             datacenter=self._identity.datacenter,
             match=mr.IntentionQueryMatch(type=ixn.MATCH_DESTINATION, entries=entries),
             token=token,
+            with_peers=True,
         )
         found: ixn.IndexedIntentionMatches
         found, meta = await self._cache.get(INTENTION_MATCH, request)
-        matches = found.matches or []
-        if len(matches) != 1:
+        if len(found.matches or ()) != 1:
             raise ProconsulError("Internal error loading matches")
-        return matches[0] or [], found.removed_datacenters or (), meta
+        return found, meta

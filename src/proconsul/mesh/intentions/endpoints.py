@@ -297,6 +297,10 @@ class Intentions:
                 index = max(index, store.metadata.row(ROLES.key()).modify_index)
                 removed = tuple(sorted(roles.removed - {self._context.datacenter}))
                 response = replace(response, removed_datacenters=removed)
+            if request.with_peers:
+                peers_index, peerings, of_peerings = store.peerings.all()
+                index, watch = max(index, peers_index), watch.merged(of_peerings)
+                response = replace(response, has_peers=bool(peerings) or UNSET)
             watch = watch.merged(*watches, of_providers, store.metadata.watch(ROLES))
             return acl.result(index, response, watch)
 

@@ -31,4 +31,4 @@ def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> N
 
 def test_a_service_that_allows_nobody_has_a_matcher_because_none_would_allow_all() -> None:
     (matcher,) = allowed_identities(ServiceAccess({}, others=False))
-    assert matcher.exact == "nobody"
+    assert not any(re.search(matcher.safe_regex.regex, name) for name in ("", "nobody", "\n"))
