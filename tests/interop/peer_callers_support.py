@@ -11,7 +11,7 @@ import datetime
 import ssl
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -122,15 +122,80 @@ async def _show_request(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
     writer.close()
 
 
-class Exporter:
-    """The cluster. `ports` has the listener of each proxy, and `applications` a port for each protocol."""
+@asynccontextmanager
+async def serve_applications() -> AsyncIterator[dict[str, int]]:
+    """Yields the port of an application for each protocol."""
+    tcp, http = [
+        await asyncio.start_server(serve, HOST, 0) for serve in (_greet_and_echo, _show_request)
+    ]
+    with closing(tcp), closing(http):
+        yield {"tcp": tcp.sockets[0].getsockname()[1], "http": http.sockets[0].getsockname()[1]}
+
+
+class Callers:
+    """Makes calls with any certificate. `ports` has the listener of each proxy."""
+
+    def __init__(self, folder: Path, ports: dict[str, int]) -> None:
+        self._folder, self.ports = folder, ports
+
+    async def connect(
+        self, leaf: IssuedCert, name: str, to: str = "gateway", alpn: Sequence[str] = ()
+    ) -> Client:
+        file = self._folder / "caller.pem"
+        file.write_text(leaf.cert_pem + leaf.private_key_pem)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.load_cert_chain(file)
+        context.set_alpn_protocols(alpn)
+        return Client(
+            *await asyncio.open_connection(HOST, self.ports[to], ssl=context, server_hostname=name)
+        )
+
+    async def hears(
+        self, leaf: IssuedCert, name: str, to: str = "gateway", alpn: Sequence[str] = ()
+    ) -> bool:
+        """Returns True if a silent caller hears the TCP service."""
+        with suppress(OSError):
+            client = await self.connect(leaf, name, to, alpn)
+            try:
+                return await client.reader.readline() == b"hello\n"
+            finally:
+                await client.close()
+        return False
+
+    async def fetch(
+        self, leaf: IssuedCert, name: str, to: str = "gateway", path: str = "/", **headers: str
+    ) -> tuple[int, str]:
+        """Returns the status and the whole response. Underscores in `headers` become dashes."""
+        lines = "".join(f"{key.replace('_', '-')}: {value}\r\n" for key, value in headers.items())
+        request = f"GET {path} HTTP/1.1\r\nHost: x\r\n{lines}\r\n"
+        with suppress(OSError, asyncio.IncompleteReadError):
+            client = await self.connect(leaf, name, to)
+            try:
+                client.writer.write(request.encode())
+                head = (await client.reader.readuntil(b"\r\n\r\n")).decode()
+                length = int(head.partition("content-length:")[2].split()[0])
+                return int(head.split()[1]), head + (
+                    await client.reader.readexactly(length)
+                ).decode()
+            finally:
+                await client.close()
+        return REFUSED, ""
+
+    async def status(self, leaf: IssuedCert, name: str, to: str = "gateway", **more: str) -> int:
+        return (await self.fetch(leaf, name, to, **more))[0]
+
+
+class Exporter(Callers):
+    """The cluster, whose proxies are called."""
 
     def __init__(self, agent: Agent, folder: Path, applications: dict[str, int]) -> None:
+        super().__init__(
+            folder, {name: free_port() for name in ("gateway", "db", "api", "terminating")}
+        )
         self.agent, self.servers, self.applications = agent, agent.servers, applications
         self.ours, self.acme, self.evil = map(Authority, (DOMAIN, "acme.consul", "evil.consul"))
-        self.ports = {name: free_port() for name in ("gateway", "db", "api", "terminating")}
         self.envoys: dict[str, EnvoyProcess] = {}
-        self._folder = folder
         self.servers.get = self._leaf
         self.trust(self.ours)
         self.peer_with(self.acme.bundle("acme"), self.evil.bundle("evil"))
@@ -188,53 +253,6 @@ class Exporter:
             await asyncio.Event().wait()
         return SimpleNamespace(cert=self.ours.issue(request.identity(DOMAIN).uri))
 
-    async def connect(
-        self, leaf: IssuedCert, name: str, to: str = "gateway", alpn: Sequence[str] = ()
-    ) -> Client:
-        file = self._folder / "caller.pem"
-        file.write_text(leaf.cert_pem + leaf.private_key_pem)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        context.load_cert_chain(file)
-        context.set_alpn_protocols(alpn)
-        return Client(
-            *await asyncio.open_connection(HOST, self.ports[to], ssl=context, server_hostname=name)
-        )
-
-    async def hears(
-        self, leaf: IssuedCert, name: str, to: str = "gateway", alpn: Sequence[str] = ()
-    ) -> bool:
-        """Returns True if a silent caller hears the TCP service."""
-        with suppress(OSError):
-            client = await self.connect(leaf, name, to, alpn)
-            try:
-                return await client.reader.readline() == b"hello\n"
-            finally:
-                await client.close()
-        return False
-
-    async def fetch(
-        self, leaf: IssuedCert, name: str, to: str = "gateway", path: str = "/", **headers: str
-    ) -> tuple[int, str]:
-        """Returns the status and the whole response. Underscores in `headers` become dashes."""
-        lines = "".join(f"{key.replace('_', '-')}: {value}\r\n" for key, value in headers.items())
-        request = f"GET {path} HTTP/1.1\r\nHost: x\r\n{lines}\r\n"
-        with suppress(OSError, asyncio.IncompleteReadError):
-            client = await self.connect(leaf, name, to)
-            try:
-                client.writer.write(request.encode())
-                head = (await client.reader.readuntil(b"\r\n\r\n")).decode()
-                length = int(head.partition("content-length:")[2].split()[0])
-                return int(head.split()[1]), head + (
-                    await client.reader.readexactly(length)
-                ).decode()
-            finally:
-                await client.close()
-        return REFUSED, ""
-
-    async def status(self, leaf: IssuedCert, name: str, to: str = "gateway", **more: str) -> int:
-        return (await self.fetch(leaf, name, to, **more))[0]
-
     async def reaches(self, leaf: IssuedCert, peer: str) -> tuple[bool, bool]:
         """Returns whether a caller gets to `db` and to `api`, by their names for a peer."""
         status = await self.status(leaf, sni("api", peer))
@@ -262,11 +280,7 @@ async def exporting(
 ) -> AsyncIterator[Exporter]:
     """Runs the cluster. `prepare` changes it before the Envoys start."""
     async with TaskScope("proxies") as scope, AsyncExitStack() as stack:
-        applications = {}
-        for protocol, serve in (("tcp", _greet_and_echo), ("http", _show_request)):
-            server = await asyncio.start_server(serve, HOST, 0)
-            stack.callback(server.close)
-            applications[protocol] = server.sockets[0].getsockname()[1]
+        applications = await stack.enter_async_context(serve_applications())
         agent = Agent(scope, replace(ENVIRONMENT, default_allows=default_allows))
         cluster = Exporter(agent, folder, applications)
         prepare(cluster)

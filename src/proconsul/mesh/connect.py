@@ -107,10 +107,14 @@ class AgentConnect:
         allowed = (await self._authorizer("")).intention_default_allow()
         return allowed, "Default behavior configured by ACLs", meta
 
-    async def _refusal(self, client: spiffe.SpiffeServiceId, found: ixn.IndexedIntentionMatches) -> str:
+    async def _refusal(
+        self, client: spiffe.SpiffeServiceId, found: ixn.IndexedIntentionMatches
+    ) -> str:
         """Returns why no intention applies to the client, or ""."""
         if found.has_peers:
-            roots, _ = await self._cache.get(CA_ROOTS, DCSpecificRequest(datacenter=self._identity.datacenter))
+            roots, _ = await self._cache.get(
+                CA_ROOTS, DCSpecificRequest(datacenter=self._identity.datacenter)
+            )
             if client.host.lower() not in roots.trust_domains:
                 return "Only services of this cluster's trust domain may connect"
         if client.datacenter in (found.removed_datacenters or ()):
@@ -119,7 +123,9 @@ class AgentConnect:
             return "Only services of the namespace default may connect"
         return ""
 
-    async def _intentions(self, target: str, token: str) -> tuple[ixn.IndexedIntentionMatches, CacheMeta]:
+    async def _intentions(
+        self, target: str, token: str
+    ) -> tuple[ixn.IndexedIntentionMatches, CacheMeta]:
         """Returns a response with one list: the intentions for `target`, of which the first match decides."""
         entries = [mr.IntentionMatchEntry(namespace=spiffe.DEFAULT_NAMESPACE, name=target)]
         request = mr.IntentionQueryRequest(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from msgspec.structs import replace
@@ -15,10 +16,12 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.domain.kv import txn
+from proconsul.domain.mesh.ca.types import CASignRequest
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.peering.requests import PeeringQuery, ServiceBundlesQuery
 from proconsul.enrolment.client import enrol
+from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
@@ -82,7 +85,7 @@ async def add_gateways(server: Server, *nodes: str) -> None:
 
 
 async def new_token(server: Server, rules: str, description: str = "") -> t.ACLToken:
-    request = r.ACLPolicySetRequest(token=ROOT, policy=t.ACLPolicy(name="p", rules=rules))
+    request = r.ACLPolicySetRequest(token=ROOT, policy=t.ACLPolicy(name=str(uuid4()), rules=rules))
     policy = await server.call(methods.ACL_POLICY_SET, request)
     token = t.ACLToken(description=description, policies=[t.ACLLink(policy.id)])
     return await server.call(
@@ -152,3 +155,28 @@ async def test_the_token_of_a_gateway_reads_what_it_needs_to_serve_peers(cluster
     for method in (methods.PEERING_TRUST_BUNDLES, methods.INTERNAL_DIALED_PEERINGS):
         assert await is_allowed(cluster.first, token, method, request)
     assert not await is_allowed(cluster.first, token, methods.PEERING_LIST, PeeringQuery())
+
+
+async def test_only_a_gateway_of_this_datacenter_gets_the_certificate_that_speaks_for_peers(
+    cluster: Cluster,
+) -> None:
+    server, tokens = cluster.first, {}
+    for name, rules, description in (
+        (
+            "enrolled",
+            f'service "{NAME}" {{ policy = "write" }}',
+            "gateway token of enrolled node g in dc1",
+        ),
+        ("by Consul's guide", 'mesh = "write"', ""),
+        (
+            "elsewhere",
+            f'service "{NAME}" {{ policy = "write" }}',
+            "gateway token of enrolled node g in dc2",
+        ),
+        ("a service", 'service "web" { policy = "write" }', ""),
+    ):
+        tokens[name] = (await new_token(server, rules, description)).secret_id
+    _, csr = signing_request(LeafRequest("dc1", is_gateway=True), "any.consul")
+    sign = methods.CONNECT_CA_SIGN, CASignRequest(csr=csr)
+    allowed = [name for name, token in tokens.items() if await is_allowed(server, token, *sign)]
+    assert allowed == ["enrolled", "by Consul's guide"]

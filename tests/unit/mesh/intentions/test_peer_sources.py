@@ -1,0 +1,95 @@
+"""A source in a cluster peer never passes for the local service of that name, in any API."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import as_rows
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering.types import Peering, PeeringWriteRequest
+from proconsul.mesh.connect import AgentConnect
+from proconsul.reads.agent_cache.types import CA_ROOTS
+from proconsul.rpc import methods
+from tests.support.blocking import run_blocking
+from tests.support.endpoint_support import authorizer_for
+from tests.support.server_support import identity
+from tests.unit.mesh.intentions.test_intention_entries import Server, entry
+
+WEB = {"Name": "web", "Action": "allow"}
+
+
+@pytest.fixture
+def server() -> Server:
+    server = Server()
+    server.write(
+        entry(WEB | {"Peer": "acme"}, WEB | {"Name": "*", "Peer": "acme"}, WEB | {"Name": "shop"})
+    )
+    return server
+
+
+def match(server: Server, side: str, name: str, **fields: Any) -> Any:
+    query = m.IntentionQueryMatch(side, [m.IntentionMatchEntry("default", name)])
+    return server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query, **fields))
+
+
+def sources(rows: list[ixn.Intention] | None) -> list[str]:
+    return [f"{row.source_peer or ''}/{row.source_name}" for row in rows or ()]
+
+
+def test_only_readers_that_know_peers_get_their_sources(server: Server) -> None:
+    """Consul 1.8 sends none of these fields, and would allow its own `web`."""
+    every = ["/shop", "acme/web", "acme/*"]
+    assert sources(match(server, "destination", "db", with_peers=True).matches[0]) == every
+    assert sources(match(server, "destination", "db", exact=None).matches[0]) == every
+    assert (
+        sources(server.call(methods.INTENTION_LIST, DCSpecificRequest(legacy=False)).intentions)
+        == every
+    )
+    assert sources(match(server, "destination", "db").matches[0]) == ["/shop"]
+    assert sources(server.listed()) == ["/shop"]
+    assert sources(as_rows(*server.store.intentions.stored().value)) == ["/shop"]
+
+
+def test_the_local_service_gains_no_upstream_and_no_permission(server: Server) -> None:
+    assert not match(server, "source", "web", with_peers=True).matches[0]
+    reader = authorizer_for('service "web" { policy = "write" }')
+    assert not server.call(
+        methods.INTENTION_LIST, DCSpecificRequest(legacy=False), reader
+    ).intentions
+
+
+def test_the_local_intention_is_created_and_deleted_beside_that_of_the_peer(server: Server) -> None:
+    def between(peer: str) -> Any:
+        names = m.IntentionQueryExact(source_name="web", destination_name="db", source_peer=peer)
+        return server.call(methods.INTENTION_GET, m.IntentionQueryRequest(exact=names)).intentions
+
+    created = server.allow()
+    assert sources(between("") + between("acme")) == ["/web", "acme/web"]
+    server.delete(created)
+    assert sources(between("acme")) == ["acme/web"]
+
+
+@pytest.mark.parametrize(("domain", "is_ours"), [("new", True), ("OLD", True), ("acme", False)])
+def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
+    server: Server, domain: str, is_ours: bool
+) -> None:
+    peering = PeeringWriteRequest(Peering("00000000-0000-0000-0000-000000000001", "acme"))
+    server.fsm.apply(server.index + 1, encode_command(MessageType.PEERING_WRITE, peering))
+    roots = IndexedCARoots(trust_domain="new.consul", roots=[CARoot(external_trust_domain="old")])
+
+    async def get(kind: Any, request: Any) -> Any:
+        return roots if kind is CA_ROOTS else server.call(methods.INTENTION_MATCH, request), None
+
+    cache: Any = SimpleNamespace(get=get)
+    connect = AgentConnect(identity("n"), cache, Mock(), AsyncMock(return_value=AllowAll()), Mock())
+    uri = f"spiffe://{domain}.consul/ns/default/dc/dc1/svc/shop"
+    assert run_blocking(connect.authorize("db", uri, ""))[0] == is_ours

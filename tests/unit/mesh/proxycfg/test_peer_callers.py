@@ -1,0 +1,116 @@
+"""What proxies ask the servers about calling peers. `test_envoy_peer_callers.py` has the effects."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
+from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 import (
+    SPIFFECertValidatorConfig,
+)
+from msgspec.structs import replace
+
+from proconsul.domain import errors
+from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering import types as p
+from proconsul.domain.peering.requests import IndexedTrustBundles
+from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.resources import LISTENER, SECRET, ResourceSet
+from proconsul.rpc import methods
+from proconsul.runtime.scope import TaskScope
+from proconsul.testing.waiting import until
+from tests.support.mesh_in_memory import MeshInMemory, settle, sidecar
+from tests.support.peer_support import root
+from tests.support.proxy_support import running_agent
+
+pytestmark = pytest.mark.virtual_time
+
+GATEWAY = NodeService(MESH_GATEWAY, id="gw", service="gw", port=1)
+ACME = p.TrustBundle("acme.consul", "acme", root_pems=[root("acme")])
+
+
+def server_names(resources: ResourceSet) -> set[str]:
+    """Returns the names for peers in the listeners, without our trust domain."""
+    listeners = (Listener.FromString(row.body) for row in resources.of_type(LISTENER).values())
+    matches = (chain.filter_chain_match for row in listeners for chain in row.filter_chains)
+    names = (name for match in matches for name in match.server_names if ".external." in name)
+    return {name.partition(".external.")[0] for name in names}
+
+
+async def test_proxies_without_agents_follow_exports_and_the_deletion_of_a_peering() -> None:
+    async with TaskScope("mesh") as scope:
+        mesh = MeshInMemory(scope)
+        for proxy in (sidecar("db", "x"), sidecar("api", "x"), GATEWAY):
+            mesh.register(proxy)
+            mesh.set_token(proxy.id)
+        mesh.write("service-defaults", "api", Protocol="http")
+        peering = p.Peering("00000000-0000-0000-0000-000000000001", "acme")
+        mesh.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering))
+        mesh.apply(MessageType.PEERING_TRUST_BUNDLE_WRITE, p.BundleWriteRequest(ACME))
+        served = mesh.serve(scope, "db", "api", "gw")
+
+        async def export(*names: str) -> list[set[str]]:
+            services = [{"Name": name, "Consumers": [{"Peer": "acme"}]} for name in names]
+            mesh.write("exported-services", "default", Services=services)
+            await settle()
+            return [server_names(served[name]) for name in ("db", "api", "gw")]
+
+        assert await export() == [set(), set(), set()]
+        assert await export("db") == [
+            {"*.default.default.acme"},
+            set(),
+            {"db.default.default.acme"},
+        ]
+        assert "leaf:mesh-gateway" not in served["gw"].of_type(SECRET)
+        assert all(await export("*"))
+        assert "leaf:mesh-gateway" in served["gw"].of_type(SECRET)
+        mesh.apply(MessageType.PEERING_TERMINATE, p.TerminateRequest(peering.id))
+        await settle()
+        assert not any(map(server_names, served.values()))
+
+
+@pytest.mark.parametrize("proxy", [sidecar("db", "db"), GATEWAY], ids=["sidecar", "gateway"])
+@pytest.mark.parametrize("error", [errors.UnknownMethodError("a"), errors.PeeringDisabledError()])
+async def test_servers_without_peering_delay_no_proxy_and_are_asked_once_a_minute(
+    proxy: NodeService, error: Exception
+) -> None:
+    clock = asyncio.get_running_loop().time
+    unknown = (methods.PEERING_TRUST_BUNDLES, methods.INTERNAL_EXPORTED_SERVICES)
+    async with running_agent() as agent:
+        for method in unknown:
+            agent.servers.set(method, error)
+        declared = replace(proxy, proxy=replace(proxy.proxy, upstreams=None))
+        started, seen = clock(), agent.serve(declared)
+        await until(lambda: bool(seen))
+        assert clock() - started < 0.2
+        await asyncio.sleep(50)
+        assert all(
+            sum(name == method for name, _ in agent.servers.calls) <= 2 for method in unknown
+        )
+
+
+async def test_a_sidecar_keeps_its_peers_in_an_outage_but_not_without_the_permission() -> None:
+    proxy = sidecar("db", "db")
+    async with running_agent() as agent:
+        agent.servers.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles(bundles=[ACME]))
+        seen = agent.serve(replace(proxy, proxy=replace(proxy.proxy, upstreams=None)))
+        for error, is_kept in (
+            (errors.NoLeaderError(), True),
+            (errors.PermissionDeniedError(), False),
+        ):
+            await settle()
+            agent.servers.set(methods.PEERING_TRUST_BUNDLES, error)
+            await settle()
+            assert bool(server_names(seen[-1])) == is_kept
+
+
+def test_callers_may_have_each_trust_domain_of_a_datacenter_that_moves_to_another_mesh() -> None:
+    (secret,) = tls.callers_secret(
+        tls.Trust("new.consul", root("new") + root("old"), ("old.consul",))
+    )
+    validator = Secret.FromString(secret.body).validation_context.custom_validator_config
+    config = SPIFFECertValidatorConfig.FromString(validator.typed_config.value)
+    assert [domain.name for domain in config.trust_domains] == ["new.consul", "old.consul"]
