@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import subprocess
 from collections.abc import Iterator
@@ -85,7 +84,7 @@ async def test_only_the_allowed_service_of_the_peer_passes(
         gateways, sidecars = (
             agents.client(
                 command_of(program), program, server, tls=tls, acl=acl,
-                ports={"dns": -1, "grpc": 8502}, connect={"enabled": True}, **shared,
+                ports={"dns": -1, "grpc": 8502, "grpc_tls": -1}, connect={"enabled": True}, **shared,
             )
             for program in proxies
         )  # fmt: skip
@@ -100,8 +99,7 @@ async def test_only_the_allowed_service_of_the_peer_passes(
             domain = east.call("GET", "connect/ca/roots")["TrustDomain"]
             db, api = (exported_sni(name, "peer", domain) for name in PROTOCOLS)
             web, shop = leaf_of(west, "web"), leaf_of(west, "shop")
-            async with asyncio.timeout(60):
-                while not (await callers.status(web, api) == 200 and await callers.hears(web, db)):
-                    await asyncio.sleep(0.1)
+            await callers.until(lambda: callers.hears(web, db))
+            await callers.until(lambda: callers.status(web, api), 200)
             assert await callers.status(shop, api) == 403
             assert not sidecars.ours or not await callers.hears(shop, db)  # Consul's let it listen

@@ -11,7 +11,7 @@ import datetime
 import ssl
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -21,6 +21,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import RequestReceived
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert
@@ -35,7 +38,7 @@ from proconsul.domain.peering.types import TrustBundle
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing.ports import free_port
-from tests.interop.envoy_support import Client, EnvoyProcess, running_envoy
+from tests.interop.envoy_support import Client, running_envoy
 from tests.support.control_plane import ControlPlane
 from tests.support.proxy_support import ENVIRONMENT, Agent, chain_of
 
@@ -122,14 +125,28 @@ async def _show_request(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
     writer.close()
 
 
+async def _answer_http2(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    connection = H2Connection(H2Configuration(client_side=False))
+    connection.initiate_connection()
+    with suppress(OSError):
+        while data := await reader.read(65536):
+            for event in connection.receive_data(data):
+                if isinstance(event, RequestReceived):
+                    headers = [(":status", "200"), ("content-length", "0")]
+                    connection.send_headers(event.stream_id, headers, end_stream=True)
+            writer.write(connection.data_to_send())
+    writer.close()
+
+
 @asynccontextmanager
 async def serve_applications() -> AsyncIterator[dict[str, int]]:
     """Yields the port of an application for each protocol."""
-    tcp, http = [
-        await asyncio.start_server(serve, HOST, 0) for serve in (_greet_and_echo, _show_request)
-    ]
-    with closing(tcp), closing(http):
-        yield {"tcp": tcp.sockets[0].getsockname()[1], "http": http.sockets[0].getsockname()[1]}
+    handlers, ports = {"tcp": _greet_and_echo, "http": _show_request, "grpc": _answer_http2}, {}
+    with ExitStack() as stack:
+        for protocol, serve in handlers.items():
+            server = stack.enter_context(closing(await asyncio.start_server(serve, HOST, 0)))
+            ports[protocol] = server.sockets[0].getsockname()[1]
+        yield ports
 
 
 class Callers:
@@ -185,6 +202,13 @@ class Callers:
     async def status(self, leaf: IssuedCert, name: str, to: str = "gateway", **more: str) -> int:
         return (await self.fetch(leaf, name, to, **more))[0]
 
+    async def until(self, check: Callable[[], Awaitable[object]], expected: object = True) -> None:
+        deadline = asyncio.get_running_loop().time() + 60
+        while (found := await check()) != expected:
+            logs = "".join(log.read_text()[-1500:] for log in self._folder.rglob("*.log"))
+            assert asyncio.get_running_loop().time() < deadline, f"{found!r}\n{logs}"
+            await asyncio.sleep(0.05)
+
 
 class Exporter(Callers):
     """The cluster, whose proxies are called."""
@@ -195,7 +219,6 @@ class Exporter(Callers):
         )
         self.agent, self.servers, self.applications = agent, agent.servers, applications
         self.ours, self.acme, self.evil = map(Authority, (DOMAIN, "acme.consul", "evil.consul"))
-        self.envoys: dict[str, EnvoyProcess] = {}
         self.servers.get = self._leaf
         self.trust(self.ours)
         self.peer_with(self.acme.bundle("acme"), self.evil.bundle("evil"))
@@ -258,13 +281,6 @@ class Exporter(Callers):
         status = await self.status(leaf, sni("api", peer))
         return await self.hears(leaf, sni("db", peer)), status == 200
 
-    async def until(self, check: Callable[[], Awaitable[object]], expected: object = True) -> None:
-        deadline = asyncio.get_running_loop().time() + 60
-        while (found := await check()) != expected:
-            logs = "".join(envoy.log.read_text()[-1500:] for envoy in self.envoys.values())
-            assert asyncio.get_running_loop().time() < deadline, f"{found!r}\n{logs}"
-            await asyncio.sleep(0.05)
-
     async def admits(self, leaf: IssuedCert, peer: str) -> None:
         """Waits until a caller gets to both services."""
         await self.until(lambda: self.reaches(leaf, peer), (True, True))
@@ -289,5 +305,5 @@ async def exporting(
         stack.push_async_callback(plane.stop)
         for name in proxies:
             envoy = running_envoy(name, plane.ports[0], folder, drains_quickly=True)
-            cluster.envoys[name] = await stack.enter_async_context(envoy)
+            await stack.enter_async_context(envoy)
         yield cluster

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -302,6 +303,33 @@ async def test_the_gateway_applies_the_chain_but_no_router_may_name_the_caller(
         assert await cluster.status(web, front) == 503
         assert await cluster.status(web, sni("posing", "acme")) == REFUSED
         assert await cluster.reaches(web, "acme") == NEITHER
+
+
+async def test_grpc_is_split_between_subsets_and_has_the_intentions_of_its_peer(
+    tmp_path: Path,
+) -> None:
+    subsets = {name: {"Filter": f"Service.Meta.v == {name}"} for name in ("here", "missing")}
+    splits = [{"Weight": 50, "ServiceSubset": name} for name in subsets]
+
+    def prepare(cluster: Exporter) -> None:
+        cluster.route(
+            "api",
+            entry("service-defaults", "api", Protocol="grpc"),
+            entry("service-resolver", "api", Subsets=subsets),
+            entry("service-splitter", "api", Splits=splits),
+        )
+        resolvers = IndexedConfigEntries(
+            entries=[entry("service-resolver", "api", Subsets=subsets)]
+        )
+        cluster.servers.set(methods.CONFIG_ENTRY_LIST, resolvers)
+        sidecar = cluster.sidecar("api", "grpc", config={"protocol": "grpc"})
+        cluster.register(replace(sidecar, meta={"v": "here"}))
+        cluster.intend(allow("web", "acme"))
+
+    async with exporting(tmp_path, prepare=prepare, proxies=("gateway", "api")) as cluster:
+        web, shop, name = cluster.acme.leaf("web"), cluster.acme.leaf("shop"), sni("api", "acme")
+        for leaf, status in ((web, 200), (web, 503), (shop, 403)):
+            await cluster.until(partial(cluster.status, leaf, name), status)
 
 
 async def test_a_terminating_gateway_checks_peers_like_a_sidecar(tmp_path: Path) -> None:

@@ -120,13 +120,13 @@ class Cluster:
         return self.first.store.acl.token_by_secret(secret).value is not None
 
 
-async def started_primary(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def started_primary(tmp_path: Path, **config: Any) -> AsyncIterator[Cluster]:
     """Yields a `Cluster` whose first server runs. Test modules declare it as their fixture `cluster`."""
     async with AsyncExitStack() as stack:
         cluster = Cluster(tmp_path, stack)
         tokens = cluster.initial_tokens
         tls_files.create_first(tmp_path / "s1", AgentName("dc1", "s1", True, (LOOPBACK,)))
         cluster.first = await cluster.start(
-            "s1", "dc1", tokens, bootstrap=True, master=ROOT, initial_tokens=tokens
+            "s1", "dc1", tokens, bootstrap=True, master=ROOT, initial_tokens=tokens, **config
         )
         yield cluster

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -24,6 +26,7 @@ from proconsul.enrolment.client import enrol
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.testing.waiting import until
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 
 cluster = pytest.fixture(started_primary, name="cluster")
@@ -157,10 +160,17 @@ async def test_the_token_of_a_gateway_reads_what_it_needs_to_serve_peers(cluster
     assert not await is_allowed(cluster.first, token, methods.PEERING_LIST, PeeringQuery())
 
 
+@pytest.fixture
+async def with_mesh(tmp_path: Path) -> AsyncIterator[Server]:
+    async with asynccontextmanager(started_primary)(tmp_path, connect_enabled=True) as cluster:
+        await until(lambda: bool(cluster.first.store.connect.roots().value))
+        yield cluster.first
+
+
 async def test_only_a_gateway_of_this_datacenter_gets_the_certificate_that_speaks_for_peers(
-    cluster: Cluster,
+    with_mesh: Server,
 ) -> None:
-    server, tokens = cluster.first, {}
+    server, tokens = with_mesh, {}
     for name, rules, description in (
         (
             "enrolled",

@@ -58,6 +58,8 @@ class ServiceAccess(Struct, frozen=True):
     """The access for the services of cluster peers, by the peer's name in lower case."""
     other_peers: bool = False
     """The grant for a peer that no intention names, if the service is exported to it."""
+    may_have_peers: bool = True
+    """False if the servers have said that there is no peering, which saves the query for trust bundles."""
     origin: str = ""
     """If the sources belong to a peer: how their SPIFFE IDs begin."""
     gateway_datacenter: str = ""

@@ -300,7 +300,7 @@ class Intentions:
             if request.with_peers:
                 peers_index, peerings, of_peerings = store.peerings.all()
                 index, watch = max(index, peers_index), watch.merged(of_peerings)
-                response = replace(response, has_peers=bool(peerings) or UNSET)
+                response = replace(response, has_peers=bool(peerings))
             watch = watch.merged(*watches, of_providers, store.metadata.watch(ROLES))
             return acl.result(index, response, watch)
 

@@ -26,6 +26,9 @@ from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
 from proconsul.util.gocase import go_lower
 
+FIRST_RESULT_S = 5.0
+"""How long the first configuration of a proxy waits for a query about peers. Without the result, a running
+Envoy loses its connections from peers. Servers without peering refuse the query immediately."""
 WITHOUT_PEERING = (errors.UnknownMethodError, errors.PeeringDisabledError)
 """The errors of servers that have no peers."""
 
@@ -42,7 +45,7 @@ def calling_peers(
 ) -> tuple[PeerTrust, ...]:
     """Returns the peers to which a service is exported. With the `kind` of a mesh gateway, it returns all.
 
-    It waits at most `OPTIONAL_TIMEOUT_S`. So call it only once the servers have answered another query, or
+    It waits at most `FIRST_RESULT_S`. So call it only once the servers have answered another query, or
     an agent that starts during an outage would take the peers away from a running Envoy.
     """
     found = inputs.get_section(f"the peers of {service}", _callers, service, kind, trust.domains)
@@ -56,7 +59,7 @@ async def _callers(
     query: ProxyQuery, service: str, kind: str, own_domains: tuple[str, ...]
 ) -> _Callers:
     """As with intentions, changes come from the leader, so that a deletion always arrives."""
-    query.make_optional()
+    query.make_optional(FIRST_RESULT_S)
     request = ServiceBundlesQuery(service_name=service, kind=kind)
     try:
         response = await query.next(

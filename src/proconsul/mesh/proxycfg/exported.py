@@ -27,15 +27,13 @@ from proconsul.mesh.envoy.names import service_sni
 from proconsul.mesh.envoy.tls import Leaf, Trust
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.mesh.proxycfg import fetch
-from proconsul.mesh.proxycfg.callers import WITHOUT_PEERING, calling_peers
+from proconsul.mesh.proxycfg.callers import FIRST_RESULT_S, WITHOUT_PEERING, calling_peers
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
-LEAF_TIMEOUT_S = 5.0
-"""How long the first configuration of a gateway waits for its certificate."""
 _Endpoints = Mapping[tuple[str, str], tuple[ClusterEndpoint, ...]]
 """By the name of the service in lower case, and the subset."""
 
@@ -64,7 +62,12 @@ def collect_exports(
         yield
     leaf = None
     if any(service.upstream for service in services):
-        leaf = inputs.get_section("the certificate of the gateway", _leaf)
+        with inputs.section("the certificate of the gateway") as section:
+            section.value = inputs.get(_leaf)
+            if section.value is None and not inputs.is_waiting:
+                reason = 'the gateway has no certificate, for which its token needs mesh = "write"'
+                inputs.leave_out("the export of HTTP services", reason)
+        leaf = section.value
     return Exports(trust, tuple(row for row in services if leaf or not row.upstream), leaf)
 
 
@@ -138,7 +141,7 @@ def _upstream(chain: CompiledDiscoveryChain, trust: Trust, local: _Endpoints) ->
 
 async def _exported(query: ProxyQuery) -> dict[str, frozenset[str]]:
     """Returns the peers of each exported service. Changes come from the leader, as with intentions."""
-    query.make_optional()
+    query.make_optional(FIRST_RESULT_S)
     try:
         response = await query.next(
             methods.INTERNAL_EXPORTED_SERVICES, DCSpecificRequest(), allow_stale=query.value is None
@@ -155,7 +158,7 @@ async def _exported(query: ProxyQuery) -> dict[str, frozenset[str]]:
 
 async def _leaf(query: ProxyQuery) -> Leaf:
     """Servers must federate through the gateway even while the CA signs nothing, so it is optional."""
-    query.make_optional(LEAF_TIMEOUT_S)
+    query.make_optional(FIRST_RESULT_S)
     request = LeafRequest(query.datacenter, is_gateway=True, token=query.token)
     issued = (await query.leaves.get(request, query.index)).cert
     query.index = max(issued.modify_index, 1)

@@ -118,7 +118,8 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
             if isinstance(row, kinds.JWTProviderConfigEntry) and row.name in named
         ]
     allowed = access_of(intentions, default_allows=default_allows, providers=providers)
-    return replace(allowed, removed_datacenters=response.removed_datacenters or ())
+    removed, may_have_peers = response.removed_datacenters or (), response.has_peers is not False
+    return replace(allowed, removed_datacenters=removed, may_have_peers=may_have_peers)
 
 
 async def protocol(query: ProxyQuery, service: str) -> str:

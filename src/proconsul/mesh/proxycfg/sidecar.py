@@ -37,7 +37,7 @@ def sidecar_snapshot(
         return None
     leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
     access = inputs.get(fetch.access, service, agent.default_allows)
-    peers = calling_peers(inputs, trust, service) if access else ()
+    peers = calling_peers(inputs, trust, service) if access and access.may_have_peers else ()
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
     collector, upstreams = Upstreams(inputs, agent, trust), []
     for wanted in proxy.upstreams or ():

@@ -49,7 +49,7 @@ def terminating_gateway_snapshot(
         if link and (
             service := _service(name, link, resolver, timeout_s, agent, inputs, permitted)
         ):
-            if peers := calling_peers(inputs, trust, name):
+            if service.access.may_have_peers and (peers := calling_peers(inputs, trust, name)):
                 names = names_leading_to(inputs, name, agent.datacenter, resolvers)
                 service = replace(service, peers=peers, exported_as=names)
             services.append(service)

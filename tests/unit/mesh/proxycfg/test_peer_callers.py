@@ -13,8 +13,9 @@ from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 i
 from msgspec.structs import replace
 
 from proconsul.domain import errors
-from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
+from proconsul.domain.catalog.types import MESH_GATEWAY, ConnectProxyConfig, NodeService
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.requests import IndexedTrustBundles
 from proconsul.mesh.envoy import tls
@@ -28,6 +29,7 @@ from tests.support.proxy_support import running_agent
 
 pytestmark = pytest.mark.virtual_time
 
+DB = replace(sidecar("db"), proxy=ConnectProxyConfig(destination_service_name="db"))
 GATEWAY = NodeService(MESH_GATEWAY, id="gw", service="gw", port=1)
 ACME = p.TrustBundle("acme.consul", "acme", root_pems=[root("acme")])
 
@@ -43,9 +45,10 @@ def server_names(resources: ResourceSet) -> set[str]:
 async def test_proxies_without_agents_follow_exports_and_the_deletion_of_a_peering() -> None:
     async with TaskScope("mesh") as scope:
         mesh = MeshInMemory(scope)
-        for proxy in (sidecar("db", "x"), sidecar("api", "x"), GATEWAY):
+        for proxy in (DB, sidecar("api", "x"), GATEWAY):
             mesh.register(proxy)
             mesh.set_token(proxy.id)
+        mesh.register(NodeService(id="application", service="api"))
         mesh.write("service-defaults", "api", Protocol="http")
         peering = p.Peering("00000000-0000-0000-0000-000000000001", "acme")
         mesh.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering))
@@ -72,7 +75,7 @@ async def test_proxies_without_agents_follow_exports_and_the_deletion_of_a_peeri
         assert not any(map(server_names, served.values()))
 
 
-@pytest.mark.parametrize("proxy", [sidecar("db", "db"), GATEWAY], ids=["sidecar", "gateway"])
+@pytest.mark.parametrize("proxy", [DB, GATEWAY], ids=["sidecar", "gateway"])
 @pytest.mark.parametrize("error", [errors.UnknownMethodError("a"), errors.PeeringDisabledError()])
 async def test_servers_without_peering_delay_no_proxy_and_are_asked_once_a_minute(
     proxy: NodeService, error: Exception
@@ -82,8 +85,7 @@ async def test_servers_without_peering_delay_no_proxy_and_are_asked_once_a_minut
     async with running_agent() as agent:
         for method in unknown:
             agent.servers.set(method, error)
-        declared = replace(proxy, proxy=replace(proxy.proxy, upstreams=None))
-        started, seen = clock(), agent.serve(declared)
+        started, seen = clock(), agent.serve(proxy)
         await until(lambda: bool(seen))
         assert clock() - started < 0.2
         await asyncio.sleep(50)
@@ -92,11 +94,20 @@ async def test_servers_without_peering_delay_no_proxy_and_are_asked_once_a_minut
         )
 
 
+async def test_a_sidecar_sends_no_query_for_peers_in_a_datacenter_without_any() -> None:
+    async with running_agent() as agent:
+        agent.servers.set(
+            methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[]], has_peers=False)
+        )
+        seen = agent.serve(DB)
+        await until(lambda: bool(seen))
+        assert methods.PEERING_TRUST_BUNDLES not in dict(agent.servers.calls)
+
+
 async def test_a_sidecar_keeps_its_peers_in_an_outage_but_not_without_the_permission() -> None:
-    proxy = sidecar("db", "db")
     async with running_agent() as agent:
         agent.servers.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles(bundles=[ACME]))
-        seen = agent.serve(replace(proxy, proxy=replace(proxy.proxy, upstreams=None)))
+        seen = agent.serve(DB)
         for error, is_kept in (
             (errors.NoLeaderError(), True),
             (errors.PermissionDeniedError(), False),

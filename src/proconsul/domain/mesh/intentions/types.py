@@ -174,7 +174,7 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     removed_datacenters: tuple[str, ...] | UnsetType = UNSET
     """Their services are denied regardless of the intentions. Consul does not have this field."""
     has_peers: bool | UnsetType = UNSET
-    """With `with_peers`: True if this datacenter has a peering. Consul does not have this field."""
+    """With `with_peers`: whether this datacenter has a peering. Consul does not have this field."""
     jwt_providers: list[JWTProviderConfigEntry] | UnsetType = UNSET
     """The providers that the matches name, so that a proxy gets both at once. Those that the caller may not
     read have only their name. Consul does not have this field."""
