@@ -220,6 +220,7 @@ class Exporter(Callers):
         self.agent, self.servers, self.applications = agent, agent.servers, applications
         self.ours, self.acme, self.evil = map(Authority, (DOMAIN, "acme.consul", "evil.consul"))
         self.servers.get = self._leaf
+        self.servers.set(methods.CATALOG_LIST_NODES, c.IndexedNodes())
         self.trust(self.ours)
         self.peer_with(self.acme.bundle("acme"), self.evil.bundle("evil"))
         self.export(acme=["db", "api"], evil=["db", "api"])
@@ -253,6 +254,10 @@ class Exporter(Callers):
         self.servers.set(methods.CONNECT_CA_ROOTS, IndexedCARoots(trust_domain=DOMAIN, roots=roots))
 
     def peer_with(self, *bundles: TrustBundle) -> None:
+        for bundle in bundles:  # they export nothing to us
+            self.servers.set(
+                f"{methods.INTERNAL_SERVICE_DUMP}?peer={bundle.peer_name}", c.ServiceDump()
+            )
         self.servers.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles(bundles=list(bundles)))
 
     def export(self, **by_peer: Iterable[str]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -21,6 +22,7 @@ from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
+from tests.support.http_requests import get, make, send_request
 from tests.support.server_support import identity
 from tests.unit.mesh.intentions.test_intention_entries import Server, entry
 
@@ -78,6 +80,15 @@ def test_the_local_intention_is_created_and_deleted_beside_that_of_the_peer(serv
     assert sources(between("acme")) == ["acme/web"]
 
 
+def test_http_reads_the_intention_of_a_peer_by_its_prefix_but_writes_none(server: Server) -> None:
+    api, agent = make()
+    agent.responses[methods.INTENTION_MATCH] = match(server, "destination", "db", with_peers=True)
+    path = "/v1/connect/intentions/exact?destination=db&source="
+    assert json.loads(get(api, f"{path}peer:acme/web").body)["SourcePeer"] == "acme"
+    assert get(api, f"{path}web").status == 404
+    assert send_request(api, "DELETE", f"{path}peer:acme/web").status == 400
+
+
 @pytest.mark.parametrize(("domain", "is_ours"), [("new", True), ("OLD", True), ("acme", False)])
 def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
     server: Server, domain: str, is_ours: bool
@@ -86,10 +97,10 @@ def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
     server.fsm.apply(server.index + 1, encode_command(MessageType.PEERING_WRITE, peering))
     roots = IndexedCARoots(trust_domain="new.consul", roots=[CARoot(external_trust_domain="old")])
 
-    async def get(kind: Any, request: Any) -> Any:
+    async def cached(kind: Any, request: Any) -> Any:
         return roots if kind is CA_ROOTS else server.call(methods.INTENTION_MATCH, request), None
 
-    cache: Any = SimpleNamespace(get=get)
+    cache: Any = SimpleNamespace(get=cached)
     connect = AgentConnect(identity("n"), cache, Mock(), AsyncMock(return_value=AllowAll()), Mock())
     uri = f"spiffe://{domain}.consul/ns/default/dc/dc1/svc/shop"
     assert run_blocking(connect.authorize("db", uri, ""))[0] == is_ours

@@ -23,6 +23,7 @@ from proconsul.mesh.envoy.resources import LISTENER, SECRET, ResourceSet
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing.waiting import until
+from tests.interop.peer_callers_support import Authority
 from tests.support.mesh_in_memory import MeshInMemory, settle, sidecar
 from tests.support.peer_support import root
 from tests.support.proxy_support import running_agent
@@ -38,7 +39,7 @@ def server_names(resources: ResourceSet) -> set[str]:
     """Returns the names for peers in the listeners, without our trust domain."""
     listeners = (Listener.FromString(row.body) for row in resources.of_type(LISTENER).values())
     matches = (chain.filter_chain_match for row in listeners for chain in row.filter_chains)
-    names = (name for match in matches for name in match.server_names if ".external." in name)
+    names = (name for match in matches for name in match.server_names if ".acme.external." in name)
     return {name.partition(".external.")[0] for name in names}
 
 
@@ -125,3 +126,11 @@ def test_callers_may_have_each_trust_domain_of_a_datacenter_that_moves_to_anothe
     validator = Secret.FromString(secret.body).validation_context.custom_validator_config
     config = SPIFFECertValidatorConfig.FromString(validator.typed_config.value)
     assert [domain.name for domain in config.trust_domains] == ["new.consul", "old.consul"]
+
+
+def test_a_root_without_its_issuer_gets_the_validator_that_accepts_such_an_anchor() -> None:
+    intermediate = Authority("t.consul").leaf("any").cert_pem
+    (secret,) = tls.callers_secret(tls.Trust("t.consul", intermediate))
+    assert (
+        Secret.FromString(secret.body).validation_context.trusted_ca.inline_string == intermediate
+    )
