@@ -45,6 +45,11 @@ SUBJECTS = {
 ONLY_ON_SERVERS = ("/v1/internal/federation-status",)
 STREAMS = ("/v1/agent/monitor", "/v1/agent/metrics/stream")
 WEB_2 = {"Name": "web", "ID": "web-2", "Check": {"TTL": "1h", "Status": "passing"}}
+EXPORTS = {
+    "Kind": "exported-services",
+    "Name": "default",
+    "Services": [{"Name": "web", "Consumers": [{"Peer": "acme"}]}],
+}
 INGRESS = {
     "Kind": "ingress-gateway",
     "Name": "ingress",
@@ -189,6 +194,9 @@ class DocumentedWorld:
             self.admin("POST connect/intentions", intention)
         elif path.startswith("/v1/peering/:"):
             self.run("POST /v1/peering/token")
+        elif path == "/v1/internal/ui/exported-services":
+            self.run("POST /v1/peering/token")
+            self.admin("PUT config", EXPORTS)
         elif path.startswith("/v1/query"):
             for query in self.admin("GET query"):
                 self.admin(f"DELETE query/{query['ID']}")

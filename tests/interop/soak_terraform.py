@@ -62,7 +62,8 @@ def test_a_peering_and_the_entries_that_name_it(agent: AgentProcess, tmp_path: P
             tmp_path, agent, "peering", rules, peer_address=f"{peer.address}:8500"
         )
         terraform.converge()
-        assert terraform.converge(revision=2) == ["ACTIVE", "acme", True, "ACTIVE"]
+        assert terraform.converge(revision=2) == ["acme", True]
+        until(lambda: peer.get("/v1/peering/shop")["State"] == "ACTIVE")
         terraform.destroy()
         until(lambda: not peer.get("/v1/peerings"))
 

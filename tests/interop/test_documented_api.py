@@ -136,6 +136,7 @@ def test_the_examples_of_filters_are_accepted(world: DocumentedWorld) -> None:
 def test_each_kind_of_entry_needs_exactly_its_documented_permissions(
     world: DocumentedWorld,
 ) -> None:
+    world.admin("DELETE config/exported-services/default")  # it would restrict the resolver of web
     for name, kind in markdown.read(KINDS_FILE).items():
         entry = parse_object(kind["example"], "hcl", name)
         write = partial(world.send, "PUT", "/v1/config", json.dumps(entry).encode())

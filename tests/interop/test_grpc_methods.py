@@ -148,7 +148,7 @@ async def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size
         (SUBSCRIBE, {1: 7, 2: "web"}, "3: topic 7 requires WildcardSubject"),
         (SUBSCRIBE, {1: 99, 2: "web"}, "3: .* topic 99"),
         (SUBSCRIBE, {1: "health"}, "3: .* not an integer"),
-        (SUBSCRIBE, {1: HEALTH, 10: message({1: "web", 4: "peer"})}, "12: .* no peers"),
+        (SUBSCRIBE, {1: HEALTH, 10: message({1: "web", 3: "other"})}, "12: .*partitions"),
         (SUBSCRIBE, {1: HEALTH, 2: "web", 3: "unknown"}, "2: ACL not found"),
         (SUBSCRIBE, {1: HEALTH, 2: "web", 5: "dc9"}, "2: No path to datacenter"),
         (PEERING + "PeeringList", {}, "2: Permission denied"),

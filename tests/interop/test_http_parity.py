@@ -305,6 +305,7 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
         "HTTPMaxHeaderBytes",
         *(f"HTTP{name}Timeout" for name in ("Idle", "Read", "ReadHeader", "Write")),
         "Locality",
+        "PeeringEnabled",
         "ProconsulVersion",
         "RPCClientTimeout",
         "ServerRejoinAgeMax",

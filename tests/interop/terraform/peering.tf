@@ -64,11 +64,30 @@ resource "consul_config_entry_service_defaults" "web" {
   name     = "web"
   protocol = "tcp"
   expose {}
+  mesh_gateway { mode = "local" }
+  transparent_proxy {
+    outbound_listener_port = 0
+    dialed_directly        = false
+  }
   upstream_config {
+    defaults {
+      mesh_gateway { mode = "local" }
+      limits { max_connections = 100 }
+      passive_health_check {
+        interval           = "10s"
+        base_ejection_time = "30s"
+      }
+    }
     overrides {
       name               = "db"
       peer               = consul_peering.acme.peer_name
       connect_timeout_ms = 1000 * var.revision
+      mesh_gateway { mode = "local" }
+      limits { max_connections = 100 }
+      passive_health_check {
+        interval           = "10s"
+        base_ejection_time = "30s"
+      }
     }
   }
 }
@@ -85,9 +104,7 @@ data "consul_peerings" "of_peer" {
 
 output "peering" {
   value = [
-    data.consul_peering.acme.state,
     data.consul_peering.acme.meta.owner,
     data.consul_peering.acme.peer_id == data.consul_peerings.of_peer.peers[0].id,
-    data.consul_peerings.of_peer.peers[0].state,
   ]
 }

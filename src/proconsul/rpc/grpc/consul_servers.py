@@ -26,7 +26,8 @@ KEEPALIVE_S = (30.0, 10.0)
 """As in Consul's agents. Its servers allow a ping every 15 s."""
 RESPONSE_BYTES_MAX = 16 << 20
 POLL_S = 2.0
-"""Before 1.16, Consul does not block these queries, and their callers would spin."""
+"""The pause after an unchanged response without an index in its metadata, or the caller could spin. Before
+1.16, Consul does not block these queries, and since then its followers drop the leader's metadata."""
 
 
 @dataclass(eq=False)
@@ -59,7 +60,8 @@ class ConsulServers:
         async with asyncio.timeout_at(deadline):
             data, metadata = await self._call(to, row.path, *peering.encode_request(row, request))
             response = peering.decode_response(row, data, metadata)
-            if row.method.is_read and request.min_query_index and "index" not in metadata:
+            is_unchanged = row.method.is_read and response.index == request.min_query_index
+            if is_unchanged and "index" not in metadata:
                 await asyncio.sleep(POLL_S)
         return encode(response)
 
