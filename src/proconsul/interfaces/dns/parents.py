@@ -87,7 +87,9 @@ class Parents:
 
                 async def ends_tags(where: str) -> bool:
                     key, fetch = ("service", service, where, peer), partial(instances, where)
-                    return tag in await self._names(key, fetch, self._tags, lookups)
+                    return tag in await self._names(
+                        key, fetch, self._tags, lookups, is_invented_if_empty=True
+                    )
 
                 if not lookups.searched:
                     return await ends_tags(datacenter)
@@ -99,7 +101,9 @@ class Parents:
                     return (await lookups.nodes(datacenter, peer)).nodes
 
                 key = "node", datacenter, peer
-                return node in await self._names(key, nodes, _node_names, lookups)
+                return node in await self._names(
+                    key, nodes, _node_names, lookups, is_invented_if_empty=bool(peer)
+                )
             case QueryLookup(query, datacenter):
 
                 async def queries() -> Any:
@@ -118,6 +122,8 @@ class Parents:
         fetch: Callable[[], Any],
         names_of: Callable[[Any], Iterator[Iterable[str]]],
         lookups: Lookups,
+        *,
+        is_invented_if_empty: bool = False,
     ) -> set[str]:
         known = self._indexes.get(key)
         if known is not None and self._clock() < known.until:
@@ -125,7 +131,7 @@ class Parents:
             return await known.names
         rows = await fetch()
         # Clients may invent the names of services and peers, which must not displace the indexes of others.
-        if not rows and names_of is not _query_names:
+        if not rows and is_invented_if_empty:
             return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S
