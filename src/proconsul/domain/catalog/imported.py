@@ -38,4 +38,5 @@ def _marked_rows(response: object) -> Sequence[Any] | None:
             return response.health_checks
         case c.IndexedNodeDump():
             return response.dump
-    return None
+        case _:
+            return None
