@@ -92,7 +92,8 @@ class World:
         register(
             self.east, 1, "proxy", Kind="connect-proxy", Proxy={"DestinationServiceName": "db"}
         )
-        register(self.east, 3, "gateway", Kind="mesh-gateway")
+        wan = {"wan": {"Address": "192.0.2.3", "Port": 8443}}
+        register(self.east, 3, "gateway", Kind="mesh-gateway", TaggedAddresses=wan)
         consumers = [{"Peer": name} for name in PROGRAMS]
         services = [{"Name": name, "Consumers": consumers} for name in ("db", "far", "new")]
         self.east.put(
