@@ -149,6 +149,7 @@ async def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size
         (SUBSCRIBE, {1: 99, 2: "web"}, "3: .* topic 99"),
         (SUBSCRIBE, {1: "health"}, "3: .* not an integer"),
         (SUBSCRIBE, {1: HEALTH, 10: message({1: "web", 3: "other"})}, "12: .*partitions"),
+        (SUBSCRIBE, {1: 8, 10: message({1: "web", 4: "east"})}, "3: topic 8 has no rows of peers"),
         (SUBSCRIBE, {1: HEALTH, 2: "web", 3: "unknown"}, "2: ACL not found"),
         (SUBSCRIBE, {1: HEALTH, 2: "web", 5: "dc9"}, "2: No path to datacenter"),
         (PEERING + "PeeringList", {}, "2: Permission denied"),

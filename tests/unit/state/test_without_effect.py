@@ -58,11 +58,11 @@ def test_every_declared_field_is_reported() -> None:
             feature = unsupported.explain_field(name)
             if not feature:
                 assert name in INFORMATIVE | {"MutualTLSMode"}
+            elif name == "PeerName":  # registrations cannot set it, but imports do
+                assert not _features(record, base | {name: "east"})
             elif feature != unsupported.NAMESPACES and not row.keys() & {"Check", "Checks"}:
                 if record is MessageType.REGISTER:
                     row["Service"] = service | row.get("Service", {})
-                if name == "PeerName":
-                    row[name] = row["Service"][name] = "other"
                 assert feature in _features(record, base | row), (base, row)
                 checked += 1
     assert checked > 10

@@ -215,7 +215,7 @@ def test_a_partition_or_peer_is_refused_since_the_response_would_be_of_this_data
     api, agent = make()
     response = get(api, target)
     assert response.status == 400
-    assert (b"Cluster peering" if "peer" in target else b"Partitions are") in response.body
+    assert (b"no rows of peers" if "peer" in target else b"Partitions are") in response.body
     assert agent.calls == []
 
 
