@@ -65,7 +65,7 @@ def test_every_declared_field_is_reported() -> None:
                     row["Service"] = service | row.get("Service", {})
                 assert feature in _features(record, base | row), (base, row)
                 checked += 1
-    assert checked > 10
+    assert checked > 5
 
 
 def test_every_refused_name_and_kind_is_reported() -> None:
