@@ -25,6 +25,13 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[AgentProc
         yield [stack.enter_context(site).server for site in sites]
 
 
+def differences(servers: list[AgentProcess], steps: list[Step]) -> str:
+    """Ignores missing virtual IPs, which our servers allocate only once they are needed."""
+    known = ("autovirtualips: only theirs", "taggedaddresses: only theirs, {'consul-virtual'")
+    found = compare(servers, steps)
+    return "\n".join(line for line in found if not any(text in line for text in known))
+
+
 def write(kind: str, name: str, **fields: Any) -> Step:
     return "PUT", "config", {"Kind": kind, "Name": name, **fields}
 
@@ -62,9 +69,7 @@ def test_generated_chains_into_peers_are_equal(servers: list[AgentProcess]) -> N
         {"Config": {"protocol": "http"}, "MeshGateway": {"Mode": "local"}},
     )
     steps = [step for number in range(60) for step in generated_steps(rng, number)]
-    found = compare(servers, [write("proxy-defaults", "global", **defaults), *steps])
-    # Our servers allocate virtual IPs only once they are needed.
-    assert not [line for line in found if "autovirtualips" not in line]
+    assert not differences(servers, [write("proxy-defaults", "global", **defaults), *steps])
 
 
 def test_upstreams_in_peers_are_registered_and_merged_alike(servers: list[AgentProcess]) -> None:
@@ -96,4 +101,4 @@ def test_upstreams_in_peers_are_registered_and_merged_alike(servers: list[AgentP
         ("GET", "catalog/connect/web", None),
         ("GET", "health/connect/web?merge-central-config", None),
     ]
-    assert not compare(servers, steps)
+    assert not differences(servers, steps)

@@ -197,8 +197,9 @@ async def test_a_call_accepts_only_the_peers_roots_and_the_services_identity(
         assert [await greeting(port) for port in ports[:-1]] == [""] * len(wrong)
 
 
+@pytest.mark.parametrize("mode", ["local", "remote"])
 async def test_calls_fail_over_to_a_peer_survive_its_changes_and_end_with_the_peering(
-    tmp_path: Path,
+    tmp_path: Path, mode: str
 ) -> None:
     gateway, port, rotated = local_gateway(), free_port(), Authority(EAST.domain)
     async with one_machine(tmp_path) as machine:
@@ -209,7 +210,7 @@ async def test_calls_fail_over_to_a_peer_survive_its_changes_and_end_with_the_pe
         )
         cluster.register(on_loopback(sidecar_row("db", HOST), free_port()), gateway=gateway)
         cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, old))
-        cluster.fail_over("unknown", "east", mode="local")
+        cluster.fail_over("unknown", "east", mode=mode)
         await machine.run(
             gateway, structs.replace(caller(upstream("db", "", port)), port=free_port())
         )
