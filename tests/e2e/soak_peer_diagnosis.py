@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from proconsul.testing.worlds import Worlds
-from tests.e2e.mesh_cases import Case, assert_served_by, becomes
+from tests.e2e.mesh_cases import Case, becomes
 from tests.e2e.peered_clusters import Cluster, cluster_spec, peered_clusters
 from tests.e2e.test_cases_of_peers import PeerCase
 
@@ -37,8 +37,7 @@ def test_both_sides_name_each_missing_step_of_a_call(worlds: Worlds) -> None:
                 partial(why, west, case, "peer"),
                 partial(why, east, case, "source-peer"),
             )
-            upstream = west.upstream(case.s2)
-            case.caller(upstream)
+            caller = case.caller(west.upstream(case.s2))
             case.serve_there(case.s2, "somebody-else")
             becomes(to_peer, "not-exported-by-peer")
             becomes(from_peer, "not-exported")
@@ -47,7 +46,7 @@ def test_both_sides_name_each_missing_step_of_a_call(worlds: Worlds) -> None:
             case.export(case.s2)
             becomes(from_peer, "denied-by-default, handshake works")
             east.allow(case.s2, case.s1)
-            assert_served_by(local.client(upstream["LocalBindPort"]), f"remote-{case.s2}")
+            caller.reaches(case.s2, f"remote-{case.s2}")
             becomes(from_peer, "works, handshake works")
             becomes(to_peer, "peer-decides, handshake works")
             becomes(lambda: causes(east) + causes(west), [])
