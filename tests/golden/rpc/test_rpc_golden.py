@@ -35,7 +35,7 @@ ELSEWHERE = {
     "Subscription.Poll",
     "Status.DialBack",
     "Status.Inspect",
-    "Status.PeerStreams",
+    "Internal.PeerStreams",
     "Internal.PeeringStatus",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",

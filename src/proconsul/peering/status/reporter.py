@@ -70,7 +70,7 @@ class PeeringReporter:
         leader = self._routes.leader()
         meta = leader and self._router.server_at(leader.datacenter, leader.address)
         if leader and meta and meta.has(Capability.REPORTS) and meta.has(Capability.PEERING):
-            request = methods.STATUS_PEER_STREAMS.name, encode(InspectRequest(is_quiet))
+            request = methods.INTERNAL_PEER_STREAMS.name, encode(InspectRequest(is_quiet))
             deadline = asyncio.get_running_loop().time() + LEADER_S
             with suppress(ProconsulError, TimeoutError, msgspec.DecodeError):
                 response = decode(await self._routes.send(leader, *request, deadline), ServerReport)
@@ -143,6 +143,6 @@ class PeeringReporter:
         return Subsystem(
             [
                 Endpoint(methods.INTERNAL_PEERING_STATUS, Cost.ROWS, status),
-                Endpoint(methods.STATUS_PEER_STREAMS, Cost.ROWS, streams, needs_token=False),
+                Endpoint(methods.INTERNAL_PEER_STREAMS, Cost.ROWS, streams, needs_token=False),
             ]
         )

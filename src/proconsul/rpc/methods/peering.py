@@ -34,5 +34,5 @@ INTERNAL_LIST_IMPORTS = Method("Internal.ListImports", o.DCSpecificRequest, pr.I
 # Consul has neither. Any server diagnoses the peerings, and asks the leader only about the streams.
 INTERNAL_PEERING_STATUS = Method("Internal.PeeringStatus", o.DCSpecificRequest, ServerReport,
     Routing.DATACENTER, is_synchronous=False)
-STATUS_PEER_STREAMS = Method("Status.PeerStreams", InspectRequest, ServerReport, Routing.HERE,
+INTERNAL_PEER_STREAMS = Method("Internal.PeerStreams", InspectRequest, ServerReport, Routing.HERE,
     access=Access.SERVERS, is_rate_limited=False)
