@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from functools import partial
+from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -71,13 +72,12 @@ def other(program: str) -> str:
 
 
 class Cluster:
-    """A leader of one program, with a follower and a client of the other."""
+    """A leader of one program, with a client and a follower of the other. The follower starts on demand."""
 
     def __init__(self, agents: Agents, program: str) -> None:
         common = acls(agent=MASTER) | {"ports": {"dns": -1, "grpc_tls": 8503}}
         self.leader = acl_ready(agents.server(command_of(program), f"{program}-s1", **common))
         command, joins = command_of(other(program)), [self.leader.address]
-        # As the only server, the leader gets all calls of the client. Later tests add the follower.
         self.client = agents.client(command, f"{program}-c1", self.leader, **acls(agent=MASTER))
         self._follower = agents.make(
             command, f"{program}-s2", server=True, retry_join=joins, **common
@@ -97,6 +97,12 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Clu
         for agent in agents.all:
             if (agent.path / "log").exists():
                 assert not re.search("Traceback|panic|can't find service Peering", agent.log())
+
+
+@pytest.fixture
+def agents(tmp_path: Path) -> Iterator[Agents]:
+    with closing(Agents(tmp_path)) as agents:
+        yield agents
 
 
 def delete_all(*agents: AgentProcess) -> None:
@@ -221,10 +227,9 @@ def test_an_agent_of_the_other_program_passes_every_request_on(
 # A follower of Consul loses the index of the leader's response, whichever program leads.
 @pytest.mark.parametrize(("leader", "role"), ROUTES[:-1])
 def test_a_blocking_read_waits_and_wakes_through_an_agent_of_the_other_program(
-    clusters: dict[str, Cluster], leader: str, role: str
+    agents: Agents, leader: str, role: str
 ) -> None:
-    agent = clusters[leader].agent(role)
-    delete_all(agent)
+    agent = Cluster(agents, leader).agent(role)
 
     def quiet_index() -> str:
         index = agent.request("GET", f"/v1/peerings?token={MASTER}")[1]["X-Consul-Index"]

@@ -22,6 +22,7 @@ from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadata
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
+from proconsul.peering.reads import ProxyReads
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import EndpointTable, Method
 from proconsul.settings.acl import AclSettings
@@ -85,7 +86,7 @@ def server() -> Any:
         for build in (config_entries, intentions, virtual_ips)
         for row in build(server).endpoints
     )
-    server.table = EndpointTable([*server.table, *added])
+    server.table = EndpointTable([*server.table, *added, *ProxyReads(server).endpoints()])
     cluster = calls(m.CONNECT_CA_ROOTS)[-1][2].trust_domain.removesuffix(".consul")
     config = ca.CARequest(op="set-config", config=ca.CAConfiguration(cluster_id=cluster))
     server.fsm.apply(1, encode_command(MessageType.CONNECT_CA, config))

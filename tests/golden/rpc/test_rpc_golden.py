@@ -100,6 +100,7 @@ ELSEWHERE = {
     "Internal.PeeredUpstreams",
     "Internal.DialedPeerings",
     "Internal.ExportedPeeredServices",
+    "Internal.ExportedServicesForPeer",
     "Internal.Certificates",
 }
 """Methods without vectors; README.md says why."""
