@@ -62,7 +62,7 @@ def _mutate(tx: Transaction, op: str, mutation: ixn.IntentionMutation) -> None:
     if op not in (ixn.CREATE, ixn.UPDATE, ixn.UPSERT, ixn.DELETE):
         raise StateError(f"Invalid Intention mutation operation '{op}'")
     name = mutation.destination.name
-    if mutation.id:
+    if mutation.id and op in (ixn.UPDATE, ixn.DELETE):
         owners = (
             entry.name
             for entry in tx.t.intention_entries()
