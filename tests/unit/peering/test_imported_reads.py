@@ -202,3 +202,12 @@ async def test_a_peer_cannot_displace_our_local_indexes(client: PeeredClient) ->
             Type.REGISTER, c.RegisterRequest(node="n1", service=service, peer_name=EAST)
         )
     assert len(client.store.index_rows()) == before + 1
+
+
+async def test_rows_that_spell_their_peer_differently_survive_a_snapshot(
+    client: PeeredClient,
+) -> None:
+    client.add("East", "n1", "10.1.0.1", "db")
+    fsm = client.server.context.fsm
+    fsm.restore([b"".join(fsm.snapshot())])
+    assert all(map(client.store.catalog_of(EAST).has_service, ("web", "db")))

@@ -34,8 +34,10 @@ from proconsul.util.gocase import equal_fold, go_lower
 
 def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
     """Registers a node with its service and checks. Rows that stay the same are not written."""
+    # A snapshot joins the rows of several commands, which may spell their peer differently.
+    spelling = go_lower if tx.preserve else str
     for row in (request.service, request.check, *(request.checks or ())):
-        if row is not None and row.peer_name and row.peer_name != request.peer_name:
+        if row and row.peer_name and spelling(row.peer_name) != spelling(request.peer_name or ""):
             raise StateError(
                 "Cannot register services and checks for multiple peer names in one request"
             )
