@@ -26,7 +26,7 @@ from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.overview.server_rows import Overview
 from proconsul.federation.status.status_report import FederationStatus
-from proconsul.peering.status.report import DEGRADED
+from proconsul.peering.status.report import DEGRADED, PeerRow
 from proconsul.pki.certificates import facts_of
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration
@@ -303,14 +303,7 @@ class Inspection:
                 )
         if report.replication and report.replication.problems and not any(causes):
             yield Finding("Replication", "not in sync with the primary", remedy)
-        for peer in report.peering.peers if report.peering else ():
-            fault = next((row for row in peer.problems if row.health != DEGRADED), None)
-            state = ", ".join(["works", *(f"but {row.reason}" for row in peer.problems[:1])])
-            if not (fault or peer.connected):
-                state = "is being deleted"
-            yield Finding(
-                f"Peer {peer.name}", fault.reason if fault else state, fault.remedy if fault else ""
-            )
+        yield from map(peer_finding, report.peering.peers if report.peering else ())
 
     def _links_of_client(self) -> Iterator[Finding]:
         for name in sorted(set(self._get("/v1/catalog/datacenters")) - {self._config.datacenter}):
@@ -338,6 +331,15 @@ class Inspection:
                 "/v1/internal/federation/servers", None, AgentTokenKind.REPLICATION, REPORT_S
             )
             yield _last_snapshot(decode_report(document, Overview))
+
+
+def peer_finding(peer: PeerRow) -> Finding:
+    """Returns the row of a peering with its first fault. A warning is shown, but needs no remedy."""
+    subject = f"Peer {peer.name}"
+    if fault := next((row for row in peer.problems if row.health != DEGRADED), None):
+        return Finding(subject, fault.reason, fault.remedy)
+    states = ["works"] if peer.connected else []
+    return Finding(subject, ", but ".join([*states, *(row.reason for row in peer.problems[:1])]))
 
 
 def _last_snapshot(overview: Overview) -> Finding:

@@ -21,6 +21,8 @@ from proconsul.peering.status.facts import Connection, Home
 from proconsul.peering.status.report import Finding, PeerProblem, listed, quoted
 from proconsul.peering.tracker import Cause, Failure
 
+UNTRUSTED_ATTEMPTS_MIN = 5
+"""A starting server of Consul shows the certificate from its files for some seconds."""
 _NEEDS_NEW_TOKEN = {
     Cause.TOKEN_REFUSED: (
         Finding.TOKEN_REFUSED,
@@ -69,9 +71,11 @@ def stream_problem(home: Home, connection: Connection) -> PeerProblem | None:
 def _of_dialer(home: Home, connection: Connection, failure: Failure | None) -> PeerProblem:
     peer = connection.peering.name
     renew = remedies.new_token(home.datacenter, peer, is_dialer=True)
+    if failure and failure.cause is Cause.UNTRUSTED and failure.count < UNTRUSTED_ATTEMPTS_MIN:
+        return _broken(peer, failure)
     if failure and failure.cause in _NEEDS_NEW_TOKEN:
         finding, reason = _NEEDS_NEW_TOKEN[failure.cause]
-        if finding is Finding.UNKNOWN_AT_PEER:  # the peer's new peering has another ID
+        if finding is Finding.UNKNOWN_AT_PEER:
             renew += provided("it was deleted on purpose", remedies.delete(home.datacenter, peer))
         return finding.problem(reason, renew)
     # The token is not stored, so the leader cannot repeat an exchange that has failed.

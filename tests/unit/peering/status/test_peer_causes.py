@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
+from proconsul.cli.machine.inspection import peer_finding
 from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -53,7 +54,8 @@ HEALTHY = FederationStatus(
 def test_the_dialer_knows_why_it_has_no_stream(failure: Cause, cause: str, remedy: str) -> None:
     dialer = Peered()
     assert dialer.causes() == "works"
-    dialer.fail(failure)
+    for _ in range(5):
+        dialer.fail(failure)
     assert dialer.causes() == f"fails {cause}"
     assert remedy in dialer.remedy()
 
@@ -228,6 +230,21 @@ def test_the_report_shows_only_what_the_token_may_read() -> None:
     hidden = side.report(authorizer_for('operator = "read"\npeering = "deny"'))
     assert (hidden.peers, hidden.problems[0].cause) == ((), "not-checked")
     assert not HEALTHY.with_peering(hidden).healthy
+
+
+def test_one_certificate_that_does_not_verify_is_no_reason_for_a_new_token() -> None:
+    dialer = Peered()
+    dialer.fail(Cause.UNTRUSTED)
+    assert dialer.causes() == "fails stream-broken"
+
+
+def test_the_status_of_a_machine_has_a_remedy_for_faults_but_not_for_warnings() -> None:
+    dialer = Peered()
+    dialer.imports("db", gateway="")
+    row = peer_finding(dialer.report().peers[0])
+    assert (row.state[:10], row.remedy) == ("works, but", "")
+    dialer.fail(Cause.SECRET_REFUSED)
+    assert peer_finding(dialer.report().peers[0]).remedy == AS_DIALER
 
 
 def test_a_status_without_peers_does_not_mention_them() -> None:
