@@ -11,7 +11,7 @@ from functools import partial
 
 from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.config.tls import openssl_ciphers
-from proconsul.domain.peering.names import is_server_name
+from proconsul.domain.mesh.ca.stream_names import is_server_name
 from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.net import trust
 from proconsul.net.http.tls_listener import ALPN

@@ -24,10 +24,10 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.domain.mesh.ca.stream_names import server_name
 from proconsul.domain.peering import requests as pr
 from proconsul.domain.peering import token as t
 from proconsul.domain.peering import types as p
-from proconsul.domain.peering.names import server_name
 from proconsul.peering.addresses import advertised_addresses, through_gateways
 from proconsul.peering.tracker import Cause, PeerError, StreamTracker
 from proconsul.pki.certificates import CertificateError, load_certificate

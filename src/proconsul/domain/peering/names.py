@@ -1,20 +1,6 @@
-"""The name by which peers reach the servers of a datacenter (`agent/connect/uri_server.go`)."""
+"""The names under which reports show a peer and its services."""
 
 from __future__ import annotations
-
-import re
-
-_SERVER_NAME = re.compile(r"server\.[^.]{1,255}\.peering\.[^.]{1,255}\.consul", re.IGNORECASE)
-
-
-def server_name(datacenter: str, trust_domain: str) -> str:
-    """Returns the SNI of the stream, which is also the DNS name in the servers' certificate."""
-    return f"server.{datacenter}.peering.{trust_domain}"
-
-
-def is_server_name(name: str) -> bool:
-    """Returns True if the name has the form of `server_name`, for any datacenter and trust domain."""
-    return _SERVER_NAME.fullmatch(name) is not None
 
 
 def place_of(peer: str) -> str:
@@ -31,8 +17,3 @@ def split_imported_name(name: str) -> tuple[str, str]:
     """Returns the service and the peer, which is empty for a service of our own."""
     service, *place = name.rsplit(".", 2)
     return (service, place[0]) if place[1:] == ["peer"] else (name, "")
-
-
-def mentions_server_name(client_hello: bytes) -> bool:
-    """Returns True if a TLS record has such a name anywhere, which saves parsing it."""
-    return _SERVER_NAME.search(client_hello.decode("latin-1")) is not None

@@ -17,7 +17,7 @@ from proconsul.domain.mesh.ca.spiffe import (
     ServerId,
     SpiffeServiceId,
 )
-from proconsul.domain.peering.names import server_name
+from proconsul.domain.mesh.ca.stream_names import server_name
 
 LOCAL_NAMES = ("localhost",)
 LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))

@@ -21,9 +21,9 @@ from proconsul.domain.mesh.ca.spiffe import (
     SpiffeServiceId,
     leaf_dns_name,
 )
+from proconsul.domain.mesh.ca.stream_names import server_name
 from proconsul.domain.mesh.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
-from proconsul.domain.peering.names import server_name
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
 from proconsul.pki import ca as x509

@@ -19,8 +19,8 @@ from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
     Banner,
 )
+from proconsul.domain.mesh.ca.stream_names import server_name as stream_name
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
-from proconsul.domain.peering.names import server_name as stream_name
 from proconsul.mesh.envoy import clusters
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from proconsul.domain.peering.names import mentions_server_name
+from proconsul.domain.mesh.ca.stream_names import mentions_server_name
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tcp import TcpStream
 from proconsul.net.tcp_server import TcpServer, set_permissions

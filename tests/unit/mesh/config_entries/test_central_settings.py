@@ -59,7 +59,7 @@ def test_a_limit_of_zero_is_a_setting() -> None:
         ("service-defaults", {"BalanceInboundConnections": "even"}, "exact_balance"),
         ("service-defaults", {"LocalRequestTimeoutMs": -1}, "negative"),
         ("service-defaults", {"UpstreamConfig": {"Overrides": [{}]}}, "Name is required"),
-        ("service-defaults", defaults(Peer="other"), "peering"),
+        ("service-defaults", defaults(Peer="other"), "Peer must be empty"),
         ("service-defaults", defaults(Limits={"max_connections": -1}), "negative"),
         ("service-defaults", defaults(PassiveHealthCheck={"MaxEjectionPercent": 101}), "percent"),
         ("proxy-defaults", {"AccessLogs": {"Type": "file"}}, "path must be"),

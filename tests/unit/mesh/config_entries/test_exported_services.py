@@ -21,7 +21,6 @@ from proconsul.rpc import methods
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
-from tests.support.blocking import run_blocking
 from tests.support.promotion_support import Federation, federation
 from tests.support.secondary_support import Secondary
 from tests.support.single_server import call, error_of, leading_server
@@ -120,17 +119,17 @@ async def test_a_secondary_copies_a_resolver_that_it_cannot_export_and_withholds
         await until(chains)
 
 
-def test_a_secondary_bootstraps_only_its_exports_and_leads_even_if_they_are_refused() -> None:
+async def test_a_secondary_bootstraps_only_its_exports_and_leads_even_if_they_are_refused() -> None:
     resolver = from_map(
         {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1"}}
     )
     server: Any = Secondary(entries=(resolver, exports("db")))
-    run_blocking(bootstrap_config_entries(server))
+    await bootstrap_config_entries(server)
     assert [row.kind for row in server.store.config_entries.all().value] == ["exported-services"]
 
     server = Secondary(entries=(exports("db"),))
-    run_blocking(commit_entry(server, ConfigEntryRequest("upsert", "dc2", resolver)))
-    run_blocking(bootstrap_config_entries(server))
+    await commit_entry(server, ConfigEntryRequest("upsert", "dc2", resolver))
+    await bootstrap_config_entries(server)
     assert [row.kind for row in server.store.config_entries.all().value] == ["service-resolver"]
 
 

@@ -20,7 +20,7 @@ from urllib.parse import quote, unquote, urlsplit
 from msgspec import Struct
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.peering.names import is_server_name
+from proconsul.domain.mesh.ca.stream_names import is_server_name
 
 DEFAULT_NAMESPACE = "default"
 COMMON_NAME_MAX = 64
