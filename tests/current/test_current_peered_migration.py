@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Iterator
 from contextlib import closing
 from itertools import count
 from pathlib import Path
@@ -120,8 +119,8 @@ def _voters(cluster: Side) -> list[str]:
     return [row["Node"] for row in rows if row["Voter"]]
 
 
-def _one_of_each_program(cluster: Side) -> Iterator[AgentProcess]:
-    return iter({server.ours: server for server in cluster.servers}.values())
+def _one_of_each_program(cluster: Side) -> list[AgentProcess]:
+    return list({server.ours: server for server in cluster.servers}.values())
 
 
 def _assert_changes_flow(cluster: Side, peer: Side, port: int) -> None:

@@ -15,7 +15,7 @@ from proconsul.domain.operator.types import AutopilotConfig, AutopilotSetConfigR
 from proconsul.state import txn
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.catalog.queries import CatalogQueries
-from proconsul.state.catalog.watches import CatalogWatches
+from proconsul.state.catalog_watches import CatalogWatches
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.connect import ConnectQueries
 from proconsul.state.coordinates import CoordinateQueries

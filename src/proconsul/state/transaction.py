@@ -12,7 +12,7 @@ from msgspec import UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import HealthCheck
-from proconsul.state.catalog.watches import key_in, local_index_key
+from proconsul.state.catalog_watches import key_in, local_index_key
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower

@@ -18,6 +18,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.types import CAConfiguration
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
+from proconsul.server.operator import admission
 from proconsul.util.errors import ProconsulError
 from tests.support.single_server import call, error_of, leading_server
 
@@ -93,6 +94,21 @@ async def test_peering_is_refused_beside_a_server_that_lacks_it(other: Any, rele
             await server.context.apply(MessageType.PEERING_WRITE, command)
         for entry in map(from_map, entries):
             assert release in await error_of(server, "ConfigEntry.Apply", entry=entry)
+
+
+@pytest.mark.parametrize(("build", "declines"), [("1.15.4:", True), ("1.16.4:", False)])
+async def test_a_new_server_declines_its_vote_only_if_an_older_consul_has_a_peering(
+    monkeypatch: pytest.MonkeyPatch, build: str, declines: bool
+) -> None:
+    consul = parse_server("s2", "127.0.0.2", TAGS | {"build": build})
+    assert consul
+    monkeypatch.setattr(admission, "has_vote", lambda *_: False)
+    async with leading_server() as server:
+        guard = admission.QuorumGuard(server.context, server.raft, lambda _: [consul])
+        assert not guard.declines_vote()
+        command = PeeringWriteRequest(Peering(str(uuid.uuid4()), "east"))
+        await server.context.apply(MessageType.PEERING_WRITE, command)
+        assert guard.declines_vote() == declines
 
 
 @pytest.mark.parametrize("tags", [{"build": "1.16.4:"}, {"proconsul": "0.1.0"}])

@@ -7,7 +7,7 @@ from itertools import chain
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY
 from proconsul.state.catalog.indexes import service_index
-from proconsul.state.catalog.watches import CatalogWatches
+from proconsul.state.catalog_watches import CatalogWatches
 from proconsul.state.gateways import effective_links
 from proconsul.state.tables import (
     CHECKS,

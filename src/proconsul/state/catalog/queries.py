@@ -32,7 +32,7 @@ from proconsul.state.catalog.results import (
     tags_by_service,
 )
 from proconsul.state.catalog.services import own_addresses
-from proconsul.state.catalog.watches import CatalogWatches
+from proconsul.state.catalog_watches import CatalogWatches
 from proconsul.state.tables import (
     CHECKS,
     NODE_EXTINCTION,
