@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from proconsul.cli.mesh.builtin_proxy import inbound
+from proconsul.cli.mesh.builtin_proxy.certificates import Certificates
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh import requests as m
@@ -20,6 +22,7 @@ from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.mesh.connect import AgentConnect
 from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
+from proconsul.telemetry.metrics import Metrics
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
 from tests.support.http_requests import get, make, send_request
@@ -78,6 +81,23 @@ def test_the_local_intention_is_created_and_deleted_beside_that_of_the_peer(serv
     assert sources(between("") + between("acme")) == ["/web", "acme/web"]
     server.delete(created)
     assert sources(between("acme")) == ["acme/web"]
+
+
+@pytest.mark.parametrize(("domain", "is_ours"), [("new", True), ("old", True), ("acme", False)])
+async def test_the_built_in_proxy_accepts_only_our_trust_domains(
+    monkeypatch: pytest.MonkeyPatch, domain: str, is_ours: bool
+) -> None:
+    certificates, forward = Certificates(), AsyncMock()
+    roots = [{"RootCert": "", "ExternalTrustDomain": "old"}]
+    await certificates.take_roots({"TrustDomain": "new.consul", "Roots": roots})
+    peer = SimpleNamespace(uris=[f"spiffe://{domain}.consul/ns/default/dc/dc1/svc/web"])
+    monkeypatch.setattr(
+        inbound, "server_handshake", AsyncMock(return_value=SimpleNamespace(peer=peer))
+    )
+    monkeypatch.setattr(inbound.InboundListener, "_forward", forward)
+    listener = inbound.InboundListener("db", Mock(), certificates, Metrics())
+    await listener.serve(Mock(handshake_timeout_s=1), MagicMock())
+    assert forward.called == is_ours
 
 
 def test_http_reads_the_intention_of_a_peer_by_its_prefix_but_writes_none(server: Server) -> None:
