@@ -122,6 +122,19 @@ def with_acls(detect: Detector) -> Detector:
     return lambda findings: detect(findings) if findings.has_acls else ()
 
 
+def with_peerings(detect: Detector) -> Detector:
+    return lambda findings: detect(findings) if findings.store.tables.peerings else ()
+
+
+def has_public_listener(proxy: Any) -> bool:
+    return "envoy_public_listener_json" in map(str.lower, proxy.config or ())
+
+
+def names_client_cert(entry: Any) -> bool:
+    """Also returns True for a route that only matches the header."""
+    return "x-forwarded-client-cert" in repr(entry).lower()
+
+
 def other_datacenters(findings: Findings) -> Iterator[str]:
     return (f"datacenter/{m.datacenter}" for m in findings.members if m.role == "remote server")
 

@@ -191,6 +191,24 @@ DIFFERENCES = (
         d.entries_where("service-resolver", attrgetter("failover")),
     ),
     Difference("A gateway's routes to peers accept only callers of its own datacenter", d.peerings),
+    Difference(
+        "A sidecar with envoy_public_listener_json accepts no calls of peers",
+        d.with_peerings(
+            d.either(
+                d.services_where(lambda service: d.has_public_listener(service.proxy)),
+                d.entries_where("proxy-defaults", d.has_public_listener),
+            )
+        ),
+    ),
+    Difference(
+        "A mesh gateway does not serve an exported service whose router",
+        d.with_peerings(
+            d.either(
+                d.entries_where("service-router", d.names_client_cert),
+                d.entries_where("service-splitter", d.names_client_cert),
+            )
+        ),
+    ),
     Difference("A target in a peer ends the discovery chain", d.resolved_peer_targets),
     Difference(
         "A transparent proxy calls an imported service only by its virtual IP", d.tagged_imports

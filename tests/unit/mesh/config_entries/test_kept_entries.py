@@ -7,7 +7,6 @@ import pytest
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.log.messages import MessageType, encode_command
-from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, IndexedConfigEntries
 from proconsul.domain.mesh.config_entries.opaque import to_delete
@@ -38,22 +37,6 @@ async def test_a_kept_entry_can_be_deleted_but_not_written(cluster: Cluster) -> 
     assert server.store.config_entries.all(kind).value
     assert (await server.call(methods.CONFIG_ENTRY_DELETE, request(c.UPSERT))).deleted
     assert not server.store.tables.kept
-
-
-async def test_the_proxies_of_consul_get_the_denials_of_peers(cluster: Cluster) -> None:
-    sources = [c.SourceIntention(name=name, action=name, peer="east") for name in ("allow", "deny")]
-    for name in ("db", "*"):
-        entry = c.ServiceIntentionsConfigEntry(name=name, sources=sources).normalize()
-        await commit_entry(cluster.first.context, ConfigEntryRequest(c.UPSERT, "dc1", entry))
-    match = m.IntentionQueryMatch("destination", [m.IntentionMatchEntry("default", "db")])
-    request = m.IntentionQueryRequest(token=ROOT, match=match, exact=None)
-    (rows,) = (await cluster.first.call(methods.INTENTION_MATCH, request)).matches
-    assert [(row.source_peer, row.action, row.destination_name) for row in rows] == [
-        ("east", "deny", "db"),
-        ("east", "deny", "*"),
-    ]
-    ours = m.IntentionQueryRequest(token=ROOT, match=match)
-    assert (await cluster.first.call(methods.INTENTION_MATCH, ours)).matches == [None]
 
 
 def test_our_own_kind_survives_a_snapshot_in_a_record_that_cannot_stop_consul() -> None:

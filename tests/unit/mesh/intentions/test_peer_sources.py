@@ -106,7 +106,7 @@ def test_http_reads_the_intention_of_a_peer_by_its_prefix_but_writes_none(server
     path = "/v1/connect/intentions/exact?destination=db&source="
     assert json.loads(get(api, f"{path}peer:acme/web").body)["SourcePeer"] == "acme"
     assert get(api, f"{path}web").status == 404
-    assert send_request(api, "DELETE", f"{path}peer:acme/web").status == 400
+    assert run_blocking(send_request(api, "DELETE", f"{path}peer:acme/web")).status == 400
 
 
 @pytest.mark.parametrize(("domain", "is_ours"), [("new", True), ("OLD", True), ("acme", False)])

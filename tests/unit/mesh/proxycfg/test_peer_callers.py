@@ -119,6 +119,24 @@ async def test_a_sidecar_keeps_its_peers_in_an_outage_but_not_without_the_permis
             assert bool(server_names(seen[-1])) == is_kept
 
 
+@pytest.mark.parametrize(
+    ("config", "has_chain"),
+    [
+        ({"max_inbound_connections": 9}, True),
+        ({"envoy_public_listener_json": '{"name": "own", "filter_chains": [{}]}'}, False),
+    ],
+)
+async def test_a_peer_keeps_its_chain_with_a_connection_limit_but_not_in_a_custom_listener(
+    config: dict[str, object], has_chain: bool
+) -> None:
+    async with running_agent() as agent:
+        agent.servers.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles(bundles=[ACME]))
+        seen = agent.serve(replace(DB, proxy=replace(DB.proxy, config=config)))
+        await until(lambda: bool(seen))
+    assert bool(server_names(seen[0])) == has_chain
+    assert any("access for peers" in problem for problem in seen[0].problems) != has_chain
+
+
 def test_callers_may_have_each_trust_domain_of_a_datacenter_that_moves_to_another_mesh() -> None:
     (secret,) = tls.callers_secret(
         tls.Trust("new.consul", root("new") + root("old"), ("old.consul",))

@@ -341,7 +341,8 @@ def test_envoy_is_run_with_the_arguments_after_two_dashes(
     binary.chmod(0o700)
     argv = ["-http-addr", agent.address, "-proxy-id=gw-1", "-envoy-binary", str(binary)]
     assert run([*argv, "--", "--concurrency", "1"]) == 1
-    assert calls == [(str(binary), "gw-1", ["--concurrency", "1"])]
+    drain = ["--drain-time-s", "1", "--drain-strategy", "immediate"]
+    assert calls == [(str(binary), "gw-1", ["--concurrency", "1", *drain])]
 
 
 def test_arguments_and_binary(tmp_path: Path) -> None:
