@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from types import SimpleNamespace
 from typing import Any
@@ -23,9 +24,8 @@ from proconsul.mesh.connect import AgentConnect
 from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
-from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
-from tests.support.http_requests import get, make, send_request
+from tests.support.http_requests import make, send_request
 from tests.support.server_support import identity
 from tests.unit.mesh.intentions.test_intention_entries import Server, entry
 
@@ -100,17 +100,22 @@ async def test_the_built_in_proxy_accepts_only_our_trust_domains(
     assert forward.called == is_ours
 
 
-def test_http_reads_the_intention_of_a_peer_by_its_prefix_but_writes_none(server: Server) -> None:
+async def test_http_reads_the_intention_of_a_peer_by_its_prefix_but_writes_none(
+    server: Server,
+) -> None:
     api, agent = make()
     agent.responses[methods.INTENTION_MATCH] = match(server, "destination", "db", with_peers=True)
     path = "/v1/connect/intentions/exact?destination=db&source="
-    assert json.loads(get(api, f"{path}peer:acme/web").body)["SourcePeer"] == "acme"
-    assert get(api, f"{path}web").status == 404
-    assert run_blocking(send_request(api, "DELETE", f"{path}peer:acme/web")).status == 400
+    assert (
+        json.loads((await send_request(api, "GET", f"{path}peer:acme/web")).body)["SourcePeer"]
+        == "acme"
+    )
+    assert (await send_request(api, "GET", f"{path}web")).status == 404
+    assert (await send_request(api, "DELETE", f"{path}peer:acme/web")).status == 400
 
 
 @pytest.mark.parametrize(("domain", "is_ours"), [("new", True), ("OLD", True), ("acme", False)])
-def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
+async def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
     server: Server, domain: str, is_ours: bool
 ) -> None:
     peering = PeeringWriteRequest(Peering("00000000-0000-0000-0000-000000000001", "acme"))
@@ -118,9 +123,11 @@ def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
     roots = IndexedCARoots(trust_domain="new.consul", roots=[CARoot(external_trust_domain="old")])
 
     async def cached(kind: Any, request: Any) -> Any:
-        return roots if kind is CA_ROOTS else server.call(methods.INTENTION_MATCH, request), None
+        if kind is CA_ROOTS:
+            return roots, None
+        return await asyncio.to_thread(server.call, methods.INTENTION_MATCH, request), None
 
     cache: Any = SimpleNamespace(get=cached)
     connect = AgentConnect(identity("n"), cache, Mock(), AsyncMock(return_value=AllowAll()), Mock())
     uri = f"spiffe://{domain}.consul/ns/default/dc/dc1/svc/shop"
-    assert run_blocking(connect.authorize("db", uri, ""))[0] == is_ours
+    assert (await connect.authorize("db", uri, ""))[0] == is_ours
