@@ -16,7 +16,7 @@ import pytest
 
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.mesh import Instance, Json, call, upstream
-from proconsul.testing.worlds import Api, Worlds
+from proconsul.testing.worlds import Api, Software, Worlds
 from tests.e2e.e2e_support import nothing_exchanged, settles
 from tests.e2e.mesh_cases import Case, assert_served_by, becomes
 from tests.e2e.nearest_deployment import resolve
@@ -204,6 +204,8 @@ def test_case_cross_peers_http_router(case: PeerCase) -> None:
 
 def test_case_cross_peers_resolver_redirect_tcp(case: PeerCase) -> None:
     case.serve_there(case.s3)
+    if case.here.home.software is not Software.PROCONSUL:
+        case.serve_there(case.s2)  # its local gateways route only to services that have an instance
     case.remote.configure("service-resolver", case.s2, Redirect={"Service": case.s3})
     case.export(case.s2)
     case.caller(case.here.upstream(case.s2)).reaches(case.s2, f"remote-{case.s3}")
