@@ -21,7 +21,7 @@ from tests.e2e.peering_events import (
     rotate_ca,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(3000)]
 
 
 @pytest.mark.parametrize("role", ["acceptor", "dialer"])

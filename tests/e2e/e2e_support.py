@@ -42,7 +42,7 @@ def measured(what: str, condition: Callable[[], T], timeout_s: float = HEALED_S)
     return result
 
 
-def settles(check: Callable[[], T]) -> T:
+def settles(check: Callable[[], T], timeout_s: float = WAIT_TIMEOUT_S) -> T:
     """Waits until the assertions about eventually consistent state in `check` hold. Raises WorldError."""
 
     def condition() -> T:
@@ -51,7 +51,7 @@ def settles(check: Callable[[], T]) -> T:
         except (AssertionError, LookupError) as error:
             raise Missing(str(error)) from error
 
-    return until(condition, check.__name__, interval_s=0.2)
+    return until(condition, check.__name__, timeout_s, 0.2)
 
 
 def proven(what: str, prove: Callable[[World, float], object], world: World) -> float:

@@ -31,6 +31,8 @@ from tests.e2e.e2e_support import gateways_pass, settles
 from tests.e2e.mesh_cases import eventually
 
 DATACENTER = "primary"
+STREAM_S = 400.0
+"""Consul as a dialer waits up to 64 s between attempts, and every second one meets the firewall."""
 _OPERATOR_RULES = 'peering = "write"\nmesh = "write"'
 _revisions = itertools.count(1)
 
@@ -121,7 +123,7 @@ class Pair:
                 assert side.peering()["State"] == "ACTIVE", side.peering()
                 assert [row["Service"]["Meta"] for row in side.imported("beacon")] == [meta]
 
-        settles(both_have_the_change)
+        settles(both_have_the_change, STREAM_S)
 
 
 @contextmanager

@@ -89,10 +89,14 @@ class PeerCase:
             for port, service in zip(ports, services, strict=True)
         ]
         self.local.configure("ingress-gateway", name, Listeners=listeners)
+        # Consul's ingress gateways dial a peer directly, which the firewall lets only gateways' hosts do.
+        is_ours = self.here.home.software is Software.PROCONSUL
+        host = self.here.home if is_ours else self.here.world.gateways()[0]
         token = self.here.token(name)
-        self.local.register({"Kind": "ingress-gateway", "Name": name, "ID": name}, token)
-        self.local.envoy(name, f"-proxy-id={name}", token)
-        return [self.local.client(port) for port in ports]
+        self.here.register(host, {"Kind": "ingress-gateway", "Name": name}, token)
+        self.local.callback(self.here.world.api(host).put, f"/v1/agent/service/deregister/{name}")
+        self.local.callback(self.here.envoy(host, name, f"-proxy-id={name}", token=token)[0].kill)
+        return [self.here.client(host, port) for port in ports]
 
 
 def _case(here: Cluster, there: Cluster) -> Iterator[PeerCase]:
@@ -287,7 +291,7 @@ def test_a_deletion_ends_open_connections_and_removes_all_imports(pair: Pair) ->
             assert held.sock.recv(1) == b""
         becomes(lambda: pair.east.peering()["State"], "TERMINATED")
         for side in (pair.east, pair.west):
-            becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
+            becomes(partial(side.primary.get, "/v1/catalog/services", peer=side.peer), {})
         pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
         for side in (pair.east, pair.west):
             becomes(partial(side.operator.get, "/v1/peerings"), [])
