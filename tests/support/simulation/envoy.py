@@ -16,6 +16,11 @@ from collections import Counter
 from contextlib import aclosing, suppress
 from functools import lru_cache, partial
 from typing import Any
+from urllib.parse import urlsplit
+
+from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 import (
+    SPIFFECertValidatorConfig,
+)
 
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET, ResourceSet
 from proconsul.net import tcp, trust
@@ -243,7 +248,12 @@ class Envoy:
         validation = common.combined_validation_context
         roots = self._get(SECRET, validation.validation_context_sds_secret_config.name)
         leaf = self._get(SECRET, common.tls_certificate_sds_secret_configs[0].name).tls_certificate
-        sources = roots.validation_context.trusted_ca, leaf.certificate_chain, leaf.private_key
+        # With Envoy's SPIFFE validator, the roots are those of its trust domains. Ours all have the same.
+        spiffe = SPIFFECertValidatorConfig()
+        roots.validation_context.custom_validator_config.typed_config.Unpack(spiffe)
+        domains = {domain.name: domain.trust_bundle for domain in spiffe.trust_domains}
+        authority = next(iter(domains.values()), roots.validation_context.trusted_ca)
+        sources = authority, leaf.certificate_chain, leaf.private_key
         context = _context(accepts, *(source.inline_string for source in sources))
         if accepts:
             stream = await server_handshake(stream, context, deadline=deadline)
@@ -253,7 +263,8 @@ class Envoy:
             )
         peer = dict(stream._ssl.getpeercert()["subjectAltName"]).get("URI", "")
         names = validation.default_validation_context.match_typed_subject_alt_names
-        if names and not any(rules.matches(name.matcher, peer) for name in names):
+        is_foreign = bool(domains) and urlsplit(peer).netloc not in domains
+        if is_foreign or (names and not any(rules.matches(name.matcher, peer) for name in names)):
             stream.abort()
             raise StreamError(f"the certificate of {peer} is not accepted")
         return stream, peer
