@@ -208,8 +208,8 @@ def test_case_cross_peers_http_router(case: PeerCase) -> None:
 
 def test_case_cross_peers_resolver_redirect_tcp(case: PeerCase) -> None:
     case.serve_there(case.s3)
-    if case.here.home.software is not Software.PROCONSUL:
-        case.serve_there(case.s2)  # its local gateways route only to services that have an instance
+    if {case.here.home.software, case.there.home.software} != {Software.PROCONSUL}:
+        case.serve_there(case.s2)  # Consul's gateways route only to names that have an instance
     case.remote.configure("service-resolver", case.s2, Redirect={"Service": case.s3})
     case.export(case.s2)
     case.caller(case.here.upstream(case.s2)).reaches(case.s2, f"remote-{case.s3}")

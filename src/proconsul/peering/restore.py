@@ -63,8 +63,9 @@ class _PresentPeerings:
     def _keep(self, old: p.Peering, tx: Transaction) -> None:
         if old.id in tx.t.peering_secrets:
             tx.remove(tx.t.peering_secrets, old.id)
-        for row in filter(None, self.rows[old.id]):
-            peerings.insert(tx, row)
+        for row in self.rows[old.id]:
+            if row is not None:
+                peerings.insert(tx, row)
 
 
 def _cluster_id(store: Store) -> str:
