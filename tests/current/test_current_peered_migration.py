@@ -76,10 +76,10 @@ def _imported(side: Side) -> list[dict[str, Any]]:
     found = []
     for kind in ("service", "connect"):
         (row,) = side.call("GET", f"health/{kind}/web?peer=peer")
-        service = row["Service"]
+        service, (check,) = row["Service"], row["Checks"]  # Consul imports the check later
         found.append({
-            "indexes": [part["CreateIndex"] for part in (row["Node"], service, *row["Checks"])],
-            "health": [check["Status"] for check in row["Checks"]],
+            "indexes": [part["CreateIndex"] for part in (row["Node"], service, check)],
+            "health": check["Status"],
             "mesh": service["Connect"].get("PeerMeta"),
             "virtual IP": service.get("TaggedAddresses", {}).get("consul-virtual"),
             **{key: service[key] for key in ("ID", "Port", "Tags")},
