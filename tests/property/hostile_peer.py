@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.mesh.virtual_ips import TAG
 from proconsul.domain.peering import resources as r
-from proconsul.domain.peering.service_names import SIDECAR_SUFFIX, claimed_domain
+from proconsul.domain.peering.service_names import claimed_domain
 from proconsul.domain.peering.trust import trusted_bundles
 from proconsul.peering.import_plan import measure
 from proconsul.peering.session import Session

@@ -199,7 +199,7 @@ def sidecar(
         "proxy": c.ConnectProxyConfig(name),
         "connect": c.ServiceConnect(peer_meta=meta),
     }
-    return instance(name + names.SIDECAR_SUFFIX, node, **defaults | fields)
+    return instance(name + c.SIDECAR_SUFFIX, node, **defaults | fields)
 
 
 def service(*rows: c.CheckServiceNode, name: str | None = None) -> Resource:

@@ -12,6 +12,7 @@ from proconsul.cli.command import columnize
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.config.goflags import Parsed, parse
 from proconsul.domain.base import prepared
+from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.client import Gap
@@ -53,11 +54,6 @@ def two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
     if len(parsed.args) < 2 or trailing.args:
         raise UsageError(f"Name two {noun}: the source and the destination")
     return parsed.args[0], parsed.args[1]
-
-
-def printable(text: str) -> str:
-    """Replaces control characters. Names come from others, and must not control the terminal."""
-    return "".join(char if char.isprintable() else "?" for char in text)
 
 
 def failing_part(failure: Probe | Problem) -> str:

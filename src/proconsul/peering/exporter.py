@@ -12,7 +12,6 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 
 from proconsul.domain.catalog import types as c
-from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering import service_names as names
@@ -109,7 +108,7 @@ class Exporter:
                 self._outdated[resource] = None  # the next refresh decides about it
 
     def _is_exported(self, resource_id: str) -> bool:
-        only = {go_lower(resource_id.removesuffix(names.SIDECAR_SUFFIX))}
+        only = {go_lower(resource_id.removesuffix(c.SIDECAR_SUFFIX))}
         query = self._store.exports.to_peer(self._peering.name, self._datacenter, only)
         return self._is_current_peering() and bool(run_to_completion(query).value.names)
 
@@ -128,7 +127,7 @@ class Exporter:
         exports = {
             go_lower(name): (name, found.value.chains.get(name))
             for name in found.value.names
-            if not go_lower(name).endswith(names.SIDECAR_SUFFIX)
+            if not go_lower(name).endswith(c.SIDECAR_SUFFIX)
         }
         for key in sorted({*exports, *(self._exports if only is None else only)}):
             if exports.get(key) != self._exports.get(key):
@@ -137,14 +136,13 @@ class Exporter:
                 self._outdated[r.SERVICE_URL, exports[key][0]] = None
         for name, chain in self._exports.values() if have_sidecars_changed else ():
             if chain is not None:
-                self._outdated[r.SERVICE_URL, name + names.SIDECAR_SUFFIX] = None
+                self._outdated[r.SERVICE_URL, name + c.SIDECAR_SUFFIX] = None
 
     def _refresh_gateways(self) -> bool:
         """Returns True if the peer would see a difference in the sidecars of all services."""
-        config = self._store.connect.config().value
         before = self._gateways, self._trust_domain
         self._gateways = list(map(shared_instance, self._store.catalog.mesh_gateways().value))
-        self._trust_domain = SigningId(config.cluster_id).host if config else ""
+        self._trust_domain = self._store.connect.trust_domain
         return before != (self._gateways, self._trust_domain)
 
     def _replace(self, key: str, export: _Export | None) -> None:
@@ -180,7 +178,7 @@ class Exporter:
             await send(resource[0], valid_utf8(resource[1]), payload)
 
     def _encode_service(self, name: str) -> Steps[bytes]:
-        service = name.removesuffix(names.SIDECAR_SUFFIX)
+        service = name.removesuffix(c.SIDECAR_SUFFIX)
         if service == name:
             found = yield from self._store.catalog.check_service_nodes(name)
             rows = [row for row in found.value if row.service.kind == c.TYPICAL]
@@ -222,7 +220,7 @@ class Exporter:
 
 def _resources_of(name: str) -> tuple[_Resource, _Resource]:
     """A service outside the mesh has an empty list of sidecars, which replaces that of an earlier stream."""
-    return (r.SERVICE_URL, name), (r.SERVICE_URL, name + names.SIDECAR_SUFFIX)
+    return (r.SERVICE_URL, name), (r.SERVICE_URL, name + c.SIDECAR_SUFFIX)
 
 
 def _encode(row: c.CheckServiceNode) -> bytes:

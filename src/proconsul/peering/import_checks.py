@@ -23,7 +23,7 @@ from proconsul.domain.mesh.virtual_ips import VIRTUAL_NETWORK
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.instances import shared_instance
 from proconsul.domain.peering.protobuf import from_message
-from proconsul.domain.peering.service_names import SIDECAR_SUFFIX, claimed_domain
+from proconsul.domain.peering.service_names import claimed_domain
 from proconsul.domain.peering.token import ADDRESSES_MAX
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.pki import certificates as pki
@@ -75,11 +75,11 @@ def decode(type_: type[M], payload: bytes, bytes_max: int) -> M:
 
 def mesh_name_of(resource_id: str) -> str:
     """Returns the service whose sidecars a resource has, or "" if it has ordinary instances."""
-    is_sidecar = go_lower(resource_id).endswith(SIDECAR_SUFFIX)
-    service = resource_id[: -len(SIDECAR_SUFFIX)] if is_sidecar else resource_id
+    is_sidecar = go_lower(resource_id).endswith(c.SIDECAR_SUFFIX)
+    service = resource_id[: -len(c.SIDECAR_SUFFIX)] if is_sidecar else resource_id
     key = go_lower(service)
     require(is_plain(service) and key not in {"", "*"}, "its name is not valid")
-    require(key != c.CONSUL_SERVICE and not key.endswith(SIDECAR_SUFFIX), "its name is reserved")
+    require(key != c.CONSUL_SERVICE and not key.endswith(c.SIDECAR_SUFFIX), "its name is reserved")
     return service if is_sidecar else ""
 
 

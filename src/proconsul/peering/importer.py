@@ -16,11 +16,10 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.config_entries.entry import WILDCARD
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering import types as p
-from proconsul.domain.peering.service_names import SIDECAR_SUFFIX, claimed_domain
+from proconsul.domain.peering.service_names import claimed_domain
 from proconsul.domain.peering.trust import claim_problem
 from proconsul.mesh.virtual_ips import allocation
 from proconsul.peering import import_checks as checks
@@ -78,11 +77,10 @@ class Importer:
 
     def _sender(self) -> checks.Sender:
         bundle = self._store.peerings.bundle(self._name).value
-        config = self._store.connect.config().value
         return checks.Sender(
             self._name,
             bundle.trust_domain if bundle else "",
-            SigningId(config.cluster_id).host if config else "",
+            self._store.connect.trust_domain,
             ip_address(self._context.config.addresses.rpc_advertise[0]).is_loopback,
         )
 
@@ -141,7 +139,7 @@ class Importer:
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
         changed = map(go_lower, {name, *plan.displaced})
-        await self._log.repair_virtual_ips({key.removesuffix(SIDECAR_SUFFIX) for key in changed})
+        await self._log.repair_virtual_ips({key.removesuffix(c.SIDECAR_SUFFIX) for key in changed})
         self._usage = usage
         return plan.refused
 
@@ -153,7 +151,7 @@ class Importer:
             valid = sorted(set(filter(checks.is_plain, names)))
             listed = set(await run_steps(map_rows(valid, go_lower), internal=True))
             stored = sorted(self._log.catalog.service_names)
-            gone = [key for key in stored if key.removesuffix(SIDECAR_SUFFIX) not in listed]
+            gone = [key for key in stored if key.removesuffix(c.SIDECAR_SUFFIX) not in listed]
         self.imported = valid[: r.SERVICES_MAX]
         for key in gone:
             await self._replace(key, [])

@@ -23,7 +23,6 @@ from proconsul.domain.errors import (
     PeeringTokenRefusedError,
 )
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.ca.stream_names import server_name
 from proconsul.domain.peering import requests as pr
 from proconsul.domain.peering import token as t
@@ -120,11 +119,11 @@ class Management:
             raise DomainError(
                 "connect.enabled must be set to true in the server's configuration for cluster peering"
             )
-        roots, config = self._store.connect.roots_and_config().value
-        if not (roots and config):
+        trust_domain, roots = self._store.connect.trust_domain, self._store.connect.roots().value
+        if not (roots and trust_domain):
             raise CaNotReadyError("CA has not finished initializing")
         pems = [root.root_cert.removesuffix("\n") + "\n" for root in roots]
-        return SigningId(config.cluster_id).host, pems
+        return trust_domain, pems
 
     def _new_token(self, external: list[str]) -> t.PeeringToken:
         """Returns a token that lacks only the ID of its peering."""

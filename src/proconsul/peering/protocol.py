@@ -49,9 +49,8 @@ def decode(type_: type[M], data: bytes | None) -> M:
     if data is None:
         raise StreamError("the peer has closed the stream")
     try:
-        return type_.FromString(
-            data
-        )  # `proto.parse` would take seconds for megabytes of unknown fields
+        # `proto.parse` would take seconds for megabytes of unknown fields.
+        return type_.FromString(data)
     except DecodeError:
         raise GrpcError(Status.INVALID_ARGUMENT, f"malformed {type_.__name__}") from None
 

@@ -32,14 +32,14 @@ def peering_amendment(store: Store, now_ns: int) -> Amendment | None:
         for key, row in t.peerings.items()
     }
     index = t.max_index(PEERINGS, TRUST_BUNDLES)
-    return _PresentPeerings(_cluster_id(store), index, rows, now_ns).amend
+    return _PresentPeerings(store.connect.trust_domain, index, rows, now_ns).amend
 
 
 @dataclass(frozen=True, slots=True)
 class _PresentPeerings:
     """A copy of the rows before the restore, which a worker thread can use."""
 
-    cluster_id: str
+    trust_domain: str
     index: int
     rows: dict[str, tuple[p.Peering, p.Secrets | None, p.TrustBundle | None]]
     """By the peering's ID."""
@@ -47,8 +47,8 @@ class _PresentPeerings:
 
     def amend(self, restored: Store) -> Iterator[bytes]:
         """Gives the snapshot's peerings their present rows, and yields the deletions of the others."""
-        if _cluster_id(restored) != self.cluster_id:
-            return
+        if restored.connect.trust_domain != self.trust_domain:
+            return  # the snapshot is that of another cluster
         # The index is the only trace of a deletion, so it has to outlast each restore.
         restored.write(self.index, lambda tx: tx.raise_to(PEERINGS, tx.index))
         for old in restored.peerings.all().value:
@@ -66,8 +66,3 @@ class _PresentPeerings:
         for row in self.rows[old.id]:
             if row is not None:
                 peerings.insert(tx, row)
-
-
-def _cluster_id(store: Store) -> str:
-    config = store.connect.config().value
-    return config.cluster_id if config else ""

@@ -13,15 +13,15 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import resources as r
-from proconsul.domain.peering.service_names import SIDECAR_SUFFIX
 from proconsul.domain.peering.types import DELETING, Peering, TerminateRequest
 from proconsul.peering.exporter import Exporter
 from proconsul.peering.importer import Importer
 from proconsul.peering.protocol import MESSAGE_BYTES_MAX, Link, decode, diagnose
-from proconsul.peering.tracker import Cause, PeerError, StreamRecord, note_outcome, printable
+from proconsul.peering.tracker import Cause, PeerError, StreamRecord, note_outcome, sanitized
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.grpc.call import GrpcError, Status
@@ -206,7 +206,7 @@ class Session:
                 raise DomainError("a resource must have the operation UPSERT, and a value")
             await self._importer.apply(url, response.resource_id, response.resource.value)
         except DomainError as error:
-            reason = printable(str(error))
+            reason = sanitized(str(error))
             reply.error.code, reply.error.message = Status.INVALID_ARGUMENT, reason
         record.last_receive_ns, record.imported = time.time_ns(), self._importer.imported
         note_outcome(record.refused_imports, _NAMES[url] or response.resource_id, reason)

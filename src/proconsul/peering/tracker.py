@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.errors import DomainError
 from proconsul.domain.peering import types as p
+from proconsul.util.printable import printable
 
 DETAIL_CHARS_MAX = 300
 REFUSALS_MAX = 64
@@ -53,7 +54,7 @@ class PeerError(DomainError):
     """A stream or an exchange of secrets has failed."""
 
     def __init__(self, cause: Cause, detail: str) -> None:
-        super().__init__(printable(detail))
+        super().__init__(sanitized(detail))
         self.cause = cause
 
 
@@ -141,16 +142,16 @@ class StreamTracker:
 
 def note_outcome(refusals: dict[str, str], resource: str, reason: str | None) -> None:
     """Records why a resource was refused, or with None that it was accepted. The oldest entry gives way."""
-    refusals.pop(name := printable(resource), None)
+    refusals.pop(name := sanitized(resource), None)
     if reason is not None:
-        refusals[name] = printable(reason)
+        refusals[name] = sanitized(reason)
         if len(refusals) > REFUSALS_MAX:
             del refusals[next(iter(refusals))]
 
 
-def printable(string: str) -> str:
-    """Returns a peer's string in a form that is safe for logs and terminals."""
-    return "".join(char if char.isprintable() else "?" for char in string[:DETAIL_CHARS_MAX])
+def sanitized(string: str) -> str:
+    """Returns a peer's string shortened and without control characters."""
+    return printable(string[:DETAIL_CHARS_MAX])
 
 
 def _next_failure(last: Failure | None, error: PeerError) -> Failure:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca import types as domain
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARequest, CARoot
 from proconsul.state import records
 from proconsul.state.errors import MISSING_CA_ROOT_ID, StateError
@@ -180,6 +181,12 @@ class ConnectQueries:
     def roots_index(self) -> int:
         """The index that `set_roots` must expect; 0 before the first roots."""
         return self._tables().max_index(CA_ROOTS)
+
+    @property
+    def trust_domain(self) -> str:
+        """The trust domain of our mesh, or "" before the CA is configured."""
+        config = self.config().value
+        return SigningId(config.cluster_id).host if config else ""
 
     @property
     def trust_domain_index(self) -> int:

@@ -107,9 +107,8 @@ class ExportQueries:
     def bundles_for(self, service: str, datacenter: str) -> QueryResult[list[TrustBundle]]:
         """Returns the trust bundles of the peers that have an exported chain which leads to a service."""
         index, bundles, watch = self._peerings.bundles()
-        if (
-            not bundles
-        ):  # every sidecar asks, so config entries must not wake a cluster without peers
+        # Every sidecar sends this query, so config entries must not wake it while there are no peers.
+        if not bundles:
             return QueryResult(index, [], watch)
         entries_index, entry, entries_watch = self._entry()
         sources = set[str]()

@@ -17,7 +17,7 @@ from proconsul.domain.catalog.definitions import (
     ServiceDefinition,
     multierror,
 )
-from proconsul.domain.catalog.types import CONNECT_PROXY, NodeService
+from proconsul.domain.catalog.types import CONNECT_PROXY, SIDECAR_SUFFIX, NodeService
 from proconsul.domain.catalog.validate import check_service, check_service_meta
 from proconsul.domain.fields import Tag, tagged
 from proconsul.util.address import host_port
@@ -28,7 +28,7 @@ _LOCALHOST = "127.0.0.1"
 
 def sidecar_id(service_id: str) -> str:
     """The id of a service's sidecar."""
-    return f"{service_id}-sidecar-proxy"
+    return service_id + SIDECAR_SUFFIX
 
 
 def expand_sidecar(
@@ -80,7 +80,7 @@ def _sidecar(service: NodeService, given: NodeService) -> NodeService:
         given,
         id=sidecar_id(service.id),
         kind=given.kind or CONNECT_PROXY,
-        service=given.service or f"{service.service}-sidecar-proxy",
+        service=given.service or service.service + SIDECAR_SUFFIX,
         **inherited,
         locally_registered_as_sidecar=True,
         proxy=replace(

@@ -19,7 +19,7 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
-from proconsul.cli.reports import decode_report, numbered, only_argument, printable, table
+from proconsul.cli.reports import decode_report, numbered, only_argument, table
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
 from proconsul.domain.federation.machines import (
     KEY_CHARS,
@@ -27,6 +27,7 @@ from proconsul.domain.federation.machines import (
     MachineSummary,
     RevocationReport,
 )
+from proconsul.util.printable import printable
 
 PATH = "/v1/operator/machines"
 POLL_S = 1.0

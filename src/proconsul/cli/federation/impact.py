@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 from proconsul.cli.client import ApiError
 from proconsul.cli.command import connect
 from proconsul.cli.errors import CommandError
-from proconsul.cli.reports import decode_report, printable
+from proconsul.cli.reports import decode_report
 from proconsul.config.goflags import Parsed
+from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.impact import Impact

@@ -9,14 +9,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
-from proconsul.cli.reports import (
-    decode_report,
-    failing_part,
-    printable,
-    table,
-    topology_lines,
-    two_ends,
-)
+from proconsul.cli.reports import decode_report, failing_part, table, topology_lines, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.federation.status.overview.matrix import MatrixReport
@@ -26,6 +19,7 @@ from proconsul.federation.status.overview.matrix_rows import (
     MatrixReplication,
     MatrixRow,
 )
+from proconsul.util.printable import printable
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
 _FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)

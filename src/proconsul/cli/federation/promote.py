@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
-from proconsul.cli.reports import decode_report, only_argument, printable
+from proconsul.cli.reports import decode_report, only_argument
 from proconsul.config.goflags import Flag, Parsed, bool_flag
 from proconsul.domain.federation.promotion import ConflictSummary, PrimaryStatus, PromotionPlan
+from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.cli.client import Client

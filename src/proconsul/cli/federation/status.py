@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.errors import error_prefix
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.reports import decode_report, failing_part, printable, topology_lines
+from proconsul.cli.reports import decode_report, failing_part, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -19,6 +19,7 @@ from proconsul.federation.status.status_report import (
     ReplicationRow,
 )
 from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
+from proconsul.util.printable import printable
 
 _DASH = "-"
 

@@ -19,8 +19,7 @@ from proconsul.cli.reports import decode_report
 from proconsul.cli.setup import host, texts, units
 from proconsul.cli.setup.installed import Installed
 from proconsul.config.tls import tls_config
-from proconsul.domain.catalog.types import PASSING
-from proconsul.domain.enrolment.grants import SIDECAR_SUFFIX
+from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import CLIENT, GATEWAY, GATEWAY_SERVICE, SERVER
 from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.operator.scheduled_snapshots import parse_name

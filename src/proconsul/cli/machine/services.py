@@ -30,8 +30,8 @@ from proconsul.config.goflags import (
     strings_flag,
     uint_flag,
 )
-from proconsul.domain.catalog.types import PASSING
-from proconsul.domain.enrolment.grants import SIDECAR_SUFFIX, name_problem
+from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
+from proconsul.domain.enrolment.grants import name_problem
 from proconsul.runtime import atomic_file
 from proconsul.runtime.listeners import listeners
 

@@ -10,11 +10,12 @@ from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_js
 from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.machine.inspection import Finding, Inspection
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
-from proconsul.cli.reports import LINE_CHARS, printable
+from proconsul.cli.reports import LINE_CHARS
 from proconsul.cli.setup.installed import Installed
 from proconsul.cli.setup.texts import AGENT_FILE, SECRETS_FILE
 from proconsul.config.goflags import Parsed
 from proconsul.util.errors import ConfigError
+from proconsul.util.printable import printable
 
 
 @command(FORMAT_FLAG, DIR_FLAG, failed=2)

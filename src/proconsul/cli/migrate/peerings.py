@@ -8,7 +8,6 @@ from ipaddress import ip_address
 from proconsul.cli.migrate.findings import Findings
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.peering import resources
 from proconsul.domain.peering.protobuf import to_message
 from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
@@ -37,8 +36,7 @@ def check_peerings(findings: Findings) -> None:
         f"The {problem}, so we would not export it: change its service-resolver"
         for _, problem in unsafe_chains(store.tables)
     )
-    ca = store.connect.config().value
-    own_domain = SigningId(ca.cluster_id).host if ca else ""
+    own_domain = store.connect.trust_domain
     trusted = trusted_bundles(store.peerings.bundles().value, {own_domain})
     hosts = [server.address[0] for server in findings.members]
     is_on_loopback = any(is_ip(host) and ip_address(host).is_loopback for host in hosts)

@@ -20,8 +20,8 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.errors import CommandError, error_prefix
-from proconsul.cli.reports import printable
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.util.printable import printable
 
 FLAGS = (*CLIENT_FLAGS, DATACENTER_FLAG)
 _NAME_FLAG = string_flag("name", "(Required) The name by which this datacenter knows the peer.")

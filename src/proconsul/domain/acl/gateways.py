@@ -10,11 +10,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog.types import CONSUL_SERVICE, MESH_GATEWAY, NodeService
+from proconsul.domain.catalog.types import CONSUL_SERVICE, MESH_GATEWAY, SIDECAR_SUFFIX, NodeService
 from proconsul.domain.errors import MeshWriteDeniedError, PermissionDeniedError
 from proconsul.util.gocase import go_lower
-
-_SIDECAR = "-sidecar-proxy"
 
 
 class GatewayPermissions(Protocol):
@@ -38,13 +36,13 @@ def needs_existing_gateway(
     if has_managed_ca:  # `setup` has made this cluster, and not one of Consul's guides
         return service.service != MESH_GATEWAY
     # Guides from before the rule `mesh` use the names mesh-gateway, gateway and gateway-primary.
-    name = service.service.removesuffix(_SIDECAR)
+    name = service.service.removesuffix(SIDECAR_SUFFIX)
     if name.startswith(MESH_GATEWAY):
         return False
     if name.partition("-")[0] != "gateway" or not authorizer.reads_whole_catalog():
         return True
     # An application may be named gateway, too. Its service identity covers a sidecar, but no agent.
-    return authorizer.service_write(name + _SIDECAR) and not authorizer.agent_read(node)
+    return authorizer.service_write(name + SIDECAR_SUFFIX) and not authorizer.agent_read(node)
 
 
 def require_gateway_certificate(authorizer: Authorizer, *, has_managed_ca: bool) -> None:

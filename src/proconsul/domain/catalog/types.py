@@ -50,6 +50,8 @@ MESH_GATEWAY = "mesh-gateway"
 TERMINATING_GATEWAY = "terminating-gateway"
 INGRESS_GATEWAY = "ingress-gateway"
 GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
+SIDECAR_SUFFIX = "-sidecar-proxy"
+"""A sidecar has the name and the ID of its service with this suffix, unless it sets others."""
 
 DIRECT, TRANSPARENT = "direct", "transparent"
 STRICT, PERMISSIVE = "strict", "permissive"

@@ -7,12 +7,12 @@ from collections.abc import Collection
 
 from msgspec import Struct
 
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import WriteRequest
 
 SERVICES_MAX = 64
 """How many names one machine may have."""
-SIDECAR_SUFFIX = "-sidecar-proxy"
 MANAGED_BY = {"managed-by": "proconsul"}
 """The metadata of the registrations and config entries that `services add` causes."""
 _KIND_PREFIX = "service:"

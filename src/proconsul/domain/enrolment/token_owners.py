@@ -14,7 +14,8 @@ from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer, Permission
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.enrolment.grants import SIDECAR_SUFFIX, service_kind, service_of
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.enrolment.grants import service_kind, service_of
 from proconsul.domain.enrolment.machines import GATEWAY, GATEWAY_SERVICE, TOKEN_KINDS
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.util.gocase import go_lower

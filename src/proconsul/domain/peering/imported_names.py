@@ -12,12 +12,12 @@ import re
 from msgspec import Struct
 
 from proconsul.domain.catalog.types import PeerMeta
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.peering.service_names import claimed_domain
 
 _LABEL = r"[a-z0-9_-]{1,63}"
 _DOMAIN = re.compile(rf"{_LABEL}\.consul")
 _SERVER_NAME = re.compile(rf"server\.{_LABEL}\.peering\.({_DOMAIN.pattern})")
-_PROTOCOLS = ("http", "http2", "grpc")
 
 
 class ImportedNames(Struct, frozen=True):
@@ -38,7 +38,7 @@ def imported_names(service: str, meta: PeerMeta) -> ImportedNames | None:
     domain, sni = claimed_domain(meta), meta.sni[0].lower() if meta.sni else ""
     if not (is_mesh_domain(domain) and sni.startswith(f"{service.lower()}.")):
         return None
-    protocol = meta.protocol if meta.protocol in _PROTOCOLS else "tcp"
+    protocol = meta.protocol if meta.protocol in HTTP_PROTOCOLS else "tcp"
     return ImportedNames(domain, sni, tuple(sorted(set(meta.spiffe_id or ()))), protocol)
 
 

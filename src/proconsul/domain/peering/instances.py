@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import types as c
 from proconsul.domain.fields import Later
 from proconsul.domain.mesh import virtual_ips
-from proconsul.domain.peering.service_names import SIDECAR_SUFFIX
 
 _CHECK_NAME = "overall-check"
 _PLATFORM_IP = "virtual"
@@ -89,7 +88,7 @@ def as_sidecars(
     gateways: Sequence[c.CheckServiceNode], service: str, meta: c.PeerMeta
 ) -> list[c.CheckServiceNode]:
     """Returns our mesh gateways in the role of a service's sidecars, with the IDs that Consul gives them."""
-    name = service + SIDECAR_SUFFIX
+    name = service + c.SIDECAR_SUFFIX
     return [
         replace(
             gateway,

@@ -7,8 +7,6 @@ import re
 from proconsul.domain.catalog.types import PeerMeta
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, GatewayId, SpiffeServiceId
 
-SIDECAR_SUFFIX = "-sidecar-proxy"
-"""The exporter's mesh gateways appear to a peer as the sidecars of each service, under this suffix."""
 SPIFFE_IDS_MAX = 64
 
 _EXTERNAL = ".external."

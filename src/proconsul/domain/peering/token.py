@@ -17,6 +17,7 @@ from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.peering.imported_names import domain_of_servers
 from proconsul.util import gobase64
 from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.goquote import go_quote
@@ -26,7 +27,6 @@ ROOTS_MAX = 16
 ADDRESSES_MAX = 256
 
 _PEER_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-_SERVER_NAME = re.compile(r"server\.[a-z0-9_-]{1,63}\.peering\.([a-z0-9_-]{1,63}\.consul)")
 _ADDRESS = re.compile(r"(?:\[([0-9a-fA-F:.]{2,45})]|([\w.-]{1,253})):(\d{1,5})", re.ASCII)
 _LABEL = re.compile(r"[\w-]{0,63}", re.ASCII)
 _PLAIN = re.compile(r"[\w.:-]+", re.ASCII)
@@ -55,7 +55,7 @@ class PeeringToken(GoStruct, frozen=True, gc=False):
     @property
     def trust_domain(self) -> str:
         """The domain in the server name, or "" if that is not valid."""
-        return found[1] if (found := _SERVER_NAME.fullmatch(self.server_name)) else ""
+        return domain_of_servers(self.server_name)
 
 
 def encode_token(token: PeeringToken) -> str:

@@ -6,8 +6,13 @@ import asyncio
 import logging
 from collections.abc import Iterator
 
-from proconsul.domain.catalog.types import CONSUL_SERVICE, SERF_CHECK_ID, DeregisterRequest
-from proconsul.domain.enrolment.grants import MANAGED_BY, SIDECAR_SUFFIX
+from proconsul.domain.catalog.types import (
+    CONSUL_SERVICE,
+    SERF_CHECK_ID,
+    SIDECAR_SUFFIX,
+    DeregisterRequest,
+)
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.log.messages import MessageType

@@ -23,7 +23,7 @@ from proconsul.peering.status.report import (
     worst_health,
 )
 from proconsul.peering.status.streams import stream_problem
-from proconsul.peering.tracker import printable
+from proconsul.peering.tracker import sanitized
 from proconsul.util.clock import rfc3339
 from proconsul.util.gocase import go_lower
 
@@ -48,9 +48,9 @@ def diagnose(home: Home, connection: Connection, trust: Trust, services: Service
         connected=stream.is_connected,
         since=rfc3339(stream.since_ns / 1e9),
         last_heartbeat=rfc3339(stream.last_heartbeat_ns / 1e9),
-        addresses=tuple(map(printable, peering.addresses)),
-        trust_domain=printable(trust.domain),
-        imported=tuple(map(printable, services.imported)),
+        addresses=tuple(map(sanitized, peering.addresses)),
+        trust_domain=sanitized(trust.domain),
+        imported=tuple(map(sanitized, services.imported)),
         exported=tuple(services.exported),
         bad_chains=services.bad_chains,
         problems=tuple(problems),

@@ -10,7 +10,6 @@ from typing import Self
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
-from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
@@ -134,10 +133,10 @@ def read_connection(store: Store, peering: Peering, stream: StreamReport | None)
 
 def read_trust(store: Store, peer: str) -> Trust:
     """Applies the rule by which proxies choose the bundles that they trust."""
-    bundle, config = store.peerings.bundle(peer).value, store.connect.config().value
+    bundle, own_domain = store.peerings.bundle(peer).value, store.connect.trust_domain
     if bundle is None:
         return Trust()
-    own = [SigningId(config.cluster_id).host] if config else []
+    own = [own_domain] if own_domain else []
     trusted = trusted_bundles(store.peerings.bundles().value, own)
     is_trusted = any(row.peer_name == bundle.peer_name for row in trusted)
     refusal = "" if is_trusted else bundle_problem(bundle, own, trusted)

@@ -17,6 +17,7 @@ from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.net import trust
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.workers import WorkerPool
+from proconsul.util.printable import printable
 
 REQUEST_S_MAX = 10.0
 """Time limit for a cloud's API to send the next byte."""
@@ -184,7 +185,7 @@ def scrubbed(text: str, secrets: Secrets) -> str:
         for form in (value, quote(value, safe=""), quote(value), quote_plus(value),
                      json.dumps(value)[1:-1], repr(value)[1:-1]):  # fmt: skip
             text = text.replace(form, "<hidden>")
-    text = "".join(char if char.isprintable() else "?" for char in text)
+    text = printable(text)
     return text if len(text) <= ERROR_CHARS_MAX else text[:ERROR_CHARS_MAX] + " ..."
 
 

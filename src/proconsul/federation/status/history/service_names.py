@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.history import NameExchange, NameList, NameUpdates
 from proconsul.domain.options import DCSpecificRequest
@@ -39,13 +40,12 @@ PUBLIC_READ_S = 60.0
 READ_TIMEOUT_S = 10.0
 LIST_BYTES_MAX = 256 * 1024
 LISTS_PER_RESPONSE_MAX = 8
-_SIDECAR = "-sidecar-proxy"
 
 
 def name_list(names: Iterable[str], *, default_allow: bool, is_public: bool = False) -> NameList:
     """Returns the names without those of sidecars, sorted, and cut off at `LIST_BYTES_MAX`."""
     known = set(names)
-    shown = known - {name + _SIDECAR for name in known}
+    shown = known - {name + SIDECAR_SUFFIX for name in known}
     data = "".join(f"{name}\n" for name in sorted(shown) if name.isprintable()).encode()
     data = data[: data.rfind(b"\n", 0, LIST_BYTES_MAX) + 1]
     digest = hashlib.sha256(bytes((default_allow, is_public)) + data).hexdigest()[:16]
