@@ -1,4 +1,4 @@
-"""Whatever a peer sends, it changes only its own catalog, within its limits, and learns only its exports.
+"""A hostile peer changes only its own catalog, stays within its limits, and learns only its exports.
 
     FUZZ_SECONDS   how long to run with random seeds; without it the seeds are fixed
     FUZZ_SEED      the first seed, to repeat a failure

@@ -42,7 +42,7 @@ async def serve_peers(server: Server, leaves: LeafManager, shared: GrpcPorts) ->
 
     async with TaskScope("peering") as scope:
         port, shared.serve_peer = scope.spawn("load", load_port()), serve
-        _ = scope.supervise("certificate", certificate.keep)
+        _ = scope.supervise("certificate", certificate.renew)
         for address in server.config.addresses.peering:
             _ = scope.supervise("port", partial(_listen, address, serve))
         await asyncio.Event().wait()

@@ -68,7 +68,7 @@ Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY, Capab
 Imported: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT, Capability.SCHEMA_1_16]
 """A later field that only the rows of peers have. Filters can select it, and registrations cannot set it."""
 Kept: TypeAlias = Annotated[Imported[T], Tag.NO_FILTER]
-"""A later field of a feature that we lack. Its default is `UNSET`."""
+"""An `Imported` field that filters cannot select, mostly of a feature that we lack. Default: `UNSET`."""
 
 
 class ToJson(NamedTuple):

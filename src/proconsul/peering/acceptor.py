@@ -41,7 +41,7 @@ _WRONG_SECRET = "invalid peering stream secret"
 
 
 class Acceptor:
-    """One for each server. Only the leader serves streams."""
+    """Authenticates dialers. Each server has one, but only the leader serves streams."""
 
     def __init__(
         self, streams: Streams, leader: Callable[[], Destination | None], dialer: Dialer
@@ -61,7 +61,7 @@ class Acceptor:
         stored = self._peerings.secrets(peering.id).establishment if peering else None
         is_valid = peering and not peering.has_ended and stored and _equal(stored.secret, secret)
         if not self._streams.is_leading:
-            # This server may lag, so it denies nothing. Nor does it let strangers load the leader.
+            # A follower may lag, so it denies nothing. To protect the leader, it forwards only valid calls.
             if is_valid and not call.metadata.get(_FORWARDED) and (leader := self._leader()):
                 return await self._forward(leader, request)
             raise GrpcError(Status.FAILED_PRECONDITION, _FOLLOWER)

@@ -21,11 +21,11 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.peering")
 
-LOOK_S = 10.0
-"""How soon a new token of the servers is used. Each leader replaces it."""
+TOKEN_POLL_S = 10.0
+"""How often the servers' ACL token is read again. Each new leader replaces it."""
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 5.0
 QUIET_FAILURES = 6
-"""The first attempts may precede the leader's token, or an election."""
+"""This many failures are not logged, because a leader or its token may not exist yet."""
 
 
 async def until_peers_are_expected(context: ServerContext) -> None:
@@ -38,7 +38,7 @@ async def until_peers_are_expected(context: ServerContext) -> None:
 
 
 class ServerCertificate:
-    """`keep` must run for as long as `tls` is used."""
+    """The TLS context for peers. `renew` must run for as long as `tls` is used."""
 
     def __init__(self, context: ServerContext, leaves: LeafManager) -> None:
         self._context, self._leaves = context, leaves
@@ -50,7 +50,7 @@ class ServerCertificate:
         await self._obtained.wait()
         return self._current
 
-    async def keep(self) -> None:
+    async def renew(self) -> None:
         """Follows renewals and rotations of the CA, until cancelled."""
         context, backoff = self._context, Backoff(RETRY_S_MIN, RETRY_S_MAX)
         held, index = "", 0
@@ -58,7 +58,7 @@ class ServerCertificate:
             token = context.store.metadata.row(SERVER_TOKEN).value
             request = LeafRequest(context.datacenter, is_server=True, token=token)
             try:
-                leaf = (await self._leaves.get(request, index, LOOK_S)).cert
+                leaf = (await self._leaves.get(request, index, TOKEN_POLL_S)).cert
                 if leaf.cert_pem != held:
                     chain = self._chain(leaf.cert_pem)
                     self._current = await asyncio.to_thread(self._load, chain, leaf.private_key_pem)

@@ -1,7 +1,7 @@
 """The side of a peering that has used the token, and connects to the other (`leader_peering.go`).
 
-A follower of the acceptor names its leader's address. Like Consul we ignore that, and try the known addresses
-in turn: it is the port for RPC, and a hostile peer could name any host. Importing this loads protobuf.
+A follower of the acceptor names its leader's address. Like Consul we ignore it, because it has the RPC port,
+and a hostile peer could name any host. We try the known addresses in turn. Importing this loads protobuf.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ EXCHANGE_S = 7.5
 """The time for all attempts. A local gateway needs a moment to learn its route to a new peer."""
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
 FOLLOWERS_MAX = 4
-"""How often a gateway or a load balancer is tried again immediately, because it has chosen a follower."""
+"""The immediate retries through a gateway or a load balancer that has connected us to a follower."""
 DIRECT_EVERY = 4
-"""Beside local gateways, every fourth round also tries one address of the peer. That usually times out."""
+"""With local gateways, every fourth round also dials the peer directly. That usually times out."""
 _BY_RELEVANCE = (Cause.UNREACHABLE, Cause.NO_LEADER, Cause.UNTRUSTED)
-"""A round reports the last of these causes that it has met, and any other in preference."""
+"""In ascending order. All other causes rank higher, and a round reports its most relevant failure."""
 
 
 class _Route(NamedTuple):
@@ -86,7 +86,7 @@ async def exchange_secret(
 
 
 async def keep_stream(streams: Streams, peering_id: str, secret: str) -> None:
-    """Opens the stream again and again, until the peering has ended or has another secret."""
+    """Reopens the stream whenever it ends, until the peering has ended or has another secret."""
     context, peerings = streams.context, streams.context.store.peerings
     backoff, clock = Backoff(RETRY_S_MIN, RETRY_S_MAX), asyncio.get_running_loop().time
     for round_ in itertools.count():

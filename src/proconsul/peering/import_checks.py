@@ -43,11 +43,11 @@ _HOST_NAME = re.compile(r"(?=.{1,253}\Z)([\w-]{1,63}\.)*[a-z_][\w-]{0,62}\.?", r
 
 
 class Sender(NamedTuple):
-    """What the checks need to know about a peer, and about us."""
+    """The facts about a peer and about us on which the checks depend."""
 
     name: str
     trust_domain: str
-    """That of the peer's stored bundle; "" until the first one has arrived."""
+    """The domain of the peer's stored bundle; "" until the first one has arrived."""
     own_domain: str
     allows_loopback: bool
     """True if we run on a loopback address ourselves, as in tests."""

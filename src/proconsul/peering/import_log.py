@@ -95,7 +95,7 @@ class ImportLog:
             raise DomainError(f"the catalog refuses an instance: {errors[0].what[:200]!a}")
 
     async def repair_virtual_ips(self, names: Iterable[str] | None = None) -> None:
-        """Gives these services, or all, a virtual IP exactly if they have sidecars, as far as possible.
+        """Allocates the missing virtual IPs of these services, by default of all, and releases unused ones.
 
         Consul's state machine allocates the address for a sidecar, but releases it with the last ordinary
         instance of the service. Replicas must do the same (ADR 26), so the leader corrects that afterwards.

@@ -1,4 +1,4 @@
-"""Computes the operations that turn a stored service of a peer into the one that it has sent.
+"""Computes the operations that update an imported service to the version that the peer has sent.
 
 The peer can end its stream after any operation, so the limits must hold after each, and not just at the end.
 """
@@ -31,7 +31,7 @@ _CHAR_BYTES = 4
 
 @dataclass
 class Usage:
-    """What a peer's catalog counts against its limits."""
+    """The size of a peer's catalog, in the units of its limits."""
 
     instances: int = 0
     memory_bytes: int = 0
@@ -46,7 +46,7 @@ def measure(catalog: Tables) -> Steps[Usage]:
 
 
 def _memory_bytes(row: _Row) -> int:
-    """Estimates a row with its entries in the indexes. A service's includes the check."""
+    """Estimates the memory of a row and its index entries. A service includes its check."""
     if row is None:
         return 0
     if isinstance(row, c.Node):

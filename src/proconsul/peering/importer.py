@@ -1,7 +1,7 @@
-"""Stores what a peer sends, and removes it again (`peerstream/replication.go`). Loads protobuf.
+"""Stores and removes the data of a peer (`peerstream/replication.go`). Loads protobuf.
 
 No exporter repeats a resource after a NACK. So the valid part of a resource is stored even if the rest is
-refused. Otherwise one odd instance would freeze its whole service.
+refused. Otherwise one invalid instance would block all updates of its service.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Importer:
         """The sorted names in the peer's last list of services."""
 
     async def apply(self, resource_url: str, resource_id: str, payload: bytes) -> None:
-        """Stores a resource. It writes nothing if that is unchanged, and waits if the peer writes too much.
+        """Stores a resource. It skips unchanged data, and waits if the peer exceeds its rate of writes.
 
         Raises `DomainError` with the text of a NACK, `TimeoutError` and Raft's errors.
         """
@@ -85,9 +85,9 @@ class Importer:
         )
 
     async def _import_service(self, name: str, payload: bytes) -> None:
-        """It need not be in the list, because Consul sends a service's sidecars before the list."""
+        """The service need not be in the peer's list, because Consul sends sidecars before the list."""
         mesh_name = checks.mesh_name_of(name)
-        async with _paced():
+        async with _throttled():
             rows, problem = await run_steps(self._read(name, payload), internal=True)
         if rows and go_lower(name) not in self._log.catalog.service_names:
             self._admit_name(mesh_name)
@@ -129,12 +129,14 @@ class Importer:
     async def _replace(self, name: str, rows: list[c.CheckServiceNode]) -> int:
         """Makes these the instances of a service. Returns how many of them exceed a limit."""
         if self._usage is None:
-            await self._log.repair_virtual_ips()  # an earlier stream may have ended before it
-            async with _paced():
+            await (
+                self._log.repair_virtual_ips()
+            )  # an earlier stream may have ended before its repair
+            async with _throttled():
                 measured = await run_steps(measure(self._log.catalog), internal=True)
             self._usage = measured
         usage, self._usage = self._usage, None
-        async with _paced():
+        async with _throttled():
             plan = Plan(self._log.catalog, self._name, name, usage)
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
@@ -145,7 +147,7 @@ class Importer:
 
     async def _import_list(self, payload: bytes) -> None:
         """Deletes the services that the list lacks."""
-        async with _paced():
+        async with _throttled():
             names = checks.decode(Names, payload, _LIST_BYTES_MAX).names
             require(len(names) <= r.INSTANCES_MAX, f"it has more than {r.INSTANCES_MAX} names")
             valid = sorted(set(filter(checks.is_plain, names)))
@@ -157,7 +159,7 @@ class Importer:
             await self._replace(key, [])
 
     async def _import_bundle(self, payload: bytes) -> None:
-        async with _paced():
+        async with _throttled():
             bundle, sender = checks.read_bundle(payload, self._name), self._sender()
 
         def build(_: p.Peering | None = None) -> p.BundleWriteRequest:
@@ -183,14 +185,14 @@ class Importer:
         def is_outside(row: c.NodeService) -> bool:
             return claimed_domain(row.connect.peer_meta or c.PeerMeta()) != domain
 
-        async with _paced():
+        async with _throttled():
             outside = await run_steps(filter_rows(sidecars, is_outside), internal=True)
         for name in sorted({row.service for row in outside}):
             await self._replace(name, [])
 
     async def _import_addresses(self, payload: bytes, peering: p.Peering) -> None:
         require(peering.is_dialer, "only the side that has generated the token may send addresses")
-        async with _paced():
+        async with _throttled():
             addresses = checks.read_server_addresses(payload, self._sender())
         if addresses != peering.peer_server_addresses:
             await self._log.write(
@@ -230,7 +232,7 @@ def _deletions(catalog: Tables, peer: str) -> Iterator[Change]:
 
 
 @asynccontextmanager
-async def _paced() -> AsyncIterator[None]:
+async def _throttled() -> AsyncIterator[None]:
     """Pauses after a computation for as long as it took, so that a peer gets at most half of our time."""
     clock = asyncio.get_running_loop().time
     began = clock()

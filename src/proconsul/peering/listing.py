@@ -1,7 +1,7 @@
 """Reads of peerings, with the status of their streams (`PeeringRead`, `PeeringList`).
 
-The status is in the leader's memory, so Consul's blocking queries miss its changes. Here, the leader uses up
-an index of Raft when a state or a list of services has changed, and these reads report that index.
+The status is in the leader's memory, so Consul's blocking queries miss its changes. Here, the leader commits
+a Raft barrier when a state or a list of services has changed, and these reads report its index.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ COMPARE_INTERVAL_S = 1.0
 
 
 class Listing:
-    """The two reads. Each needs `peering:read`."""
+    """Reads and lists peerings. Both need `peering:read`."""
 
     def __init__(
         self, context: ServerContext, tracker: StreamTracker, applied_index: Callable[[], int]

@@ -41,11 +41,11 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
 
 CHANGES_MAX = 32
-"""How many peerings can be changed concurrently. Each one has one change at a time."""
+"""How many peerings can be changed concurrently. The changes of one peering are serialized."""
 REMOVAL_S = 5.0
 """How long a request waits for a deleted peering with the same name to disappear."""
 REPLACEMENT_S = 120.0
-"""The same after a token has been used, which would be lost otherwise."""
+"""How long it waits if it has already used a token, since a failure would waste that token."""
 
 _REMEDIES = {
     Cause.UNREACHABLE: "check that our servers or mesh gateways reach the addresses in the token",
@@ -60,7 +60,7 @@ def require_enabled(context: ServerContext) -> None:
 
 
 class Management:
-    """The three writes. Each needs `peering:write`."""
+    """The endpoints that change peerings. Each needs `peering:write`."""
 
     def __init__(self, context: ServerContext, tracker: StreamTracker) -> None:
         self._context, self._store, self._tracker = context, context.store, tracker

@@ -22,7 +22,7 @@ from proconsul.rpc.limits import SharedLimits
 ANONYMOUS_S = 10.0
 """A connection is closed unless it has opened a stream with a valid secret by then."""
 ANONYMOUS_MAX = 256
-"""The oldest anonymous connection gives way to a new one, so that holding them open locks nobody out."""
+"""At this limit the oldest anonymous connection is closed, so that idle ones cannot lock a peer out."""
 LINGER_S = 1.0
 """The time that a dialer has to read the status of its stream."""
 CALLS_MAX = 4
@@ -31,7 +31,7 @@ _MISSING = {"": "only PeerStreamService is served for this server name"}
 
 
 class PeerPort:
-    """One for each server."""
+    """Limits and serves the connections of peers. Each server has one."""
 
     def __init__(self, acceptor: Acceptor, tls: Callable[[], Awaitable[ssl.SSLContext]]) -> None:
         self._acceptor, self._tls, self._limits = acceptor, tls, SharedLimits()
@@ -42,7 +42,10 @@ class PeerPort:
         if len(self._anonymous) >= ANONYMOUS_MAX:
             next(iter(self._anonymous)).close()
         connection = _Connection(plain, self._anonymous)
-        methods = self._acceptor.exchange_method(), self._acceptor.stream_method(connection.keep)
+        methods = (
+            self._acceptor.exchange_method(),
+            self._acceptor.stream_method(connection.cancel_timeout),
+        )
         try:
             deadline = asyncio.get_running_loop().time() + ANONYMOUS_S
             async with asyncio.timeout_at(deadline):
@@ -57,28 +60,28 @@ class PeerPort:
         except TimeoutError:
             raise StreamError("this server has no certificate for peers yet") from None
         finally:
-            connection.keep()  # `TcpServer` closes it, after it has sent the rest
+            connection.cancel_timeout()  # `TcpServer` closes it, after it has sent the rest
 
 
 class _Connection:
-    """Closes a connection that has no authenticated stream. `anonymous` has it until it has had one."""
+    """Closes a connection that has no authenticated stream. It stays in `anonymous` until its first one."""
 
     def __init__(self, plain: PushStream, anonymous: dict[_Connection, None]) -> None:
         self._plain, self._anonymous, self._calls = plain, anonymous, 0
         self._timer = asyncio.get_running_loop().call_later(ANONYMOUS_S, self.close)
         anonymous[self] = None
 
-    def keep(self) -> None:
+    def cancel_timeout(self) -> None:
         self._timer.cancel()
         self._anonymous.pop(self, None)
 
     def close(self) -> None:
-        self.keep()
+        self.cancel_timeout()
         self._plain.abort()
 
     @contextmanager
     def slot(self) -> Iterator[None]:
-        """Surrounds each call."""
+        """Counts a call. After the end of an authenticated stream, it closes the connection."""
         self._calls += 1
         if self._calls > CALLS_MAX:
             self.close()

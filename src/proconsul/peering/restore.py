@@ -23,7 +23,7 @@ from proconsul.state.transaction import Transaction
 
 
 def peering_amendment(store: Store, now_ns: int) -> Amendment | None:
-    """Returns the change that a snapshot needs to replace this state, or None if it never had a peering."""
+    """Returns the change to apply to a snapshot before its restore, or None if we never had a peering."""
     t = store.tables
     if PEERINGS not in t.index:
         return None
@@ -46,7 +46,7 @@ class _PresentPeerings:
     now_ns: int
 
     def amend(self, restored: Store) -> Iterator[bytes]:
-        """Gives the snapshot's peerings their present rows, and yields the deletions of the others."""
+        """Copies the current rows into the snapshot, and yields a deletion for each peering that is gone."""
         if restored.connect.trust_domain != self.trust_domain:
             return  # the snapshot is that of another cluster
         # The index is the only trace of a deletion, so it has to outlast each restore.

@@ -1,7 +1,7 @@
 """One open stream to a peer. Dialer and acceptor behave alike here (`HandleStream` in Consul).
 
 Each side subscribes to the other's resources, and acknowledges or refuses each one that it receives.
-Receiving never waits for sending, so two peers that both send much cannot block each other.
+Receiving never waits for sending, so two busy peers cannot deadlock.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 
 HEARTBEAT_S, SILENCE_S = 15.0, 60.0
-FAREWELL_S = 2.0
-"""How long a deletion waits for the peer to take notice and close the stream."""
+TERMINATION_S = 2.0
+"""How long a deletion waits for the peer to close the stream."""
 MESSAGES_PER_S = 2000
 UNACKNOWLEDGED_MAX = 4096
 """Beyond this many, the oldest acknowledgements are dropped. Only the status depends on them."""
@@ -60,7 +60,7 @@ class Session:
         record: StreamRecord,
         half_close: Callable[[], None] = lambda: None,
     ) -> None:
-        """`half_close` ends the dialer's requests, for which Consul's acceptor waits after a deletion."""
+        """`half_close` closes the dialer's direction. After a deletion, Consul's acceptor waits for that."""
         self._context, self._peering, self._secret = context, peering, secret
         self._peerings = context.store.peerings
         self._link, self._record, self._half_close = link, record, half_close
@@ -87,9 +87,9 @@ class Session:
 
         `first` is a message that the caller has received already.
         """
-        receive = partial(self._receive, first)
+        senders = self._send_requests, self._send_heartbeats, self._export
         async with TaskScope("peer-stream") as scope:
-            for work in (self._follow_row, self._reply, self._beat, self._export, receive):
+            for work in (self._watch_peering, *senders, partial(self._receive, first)):
                 _ = scope.spawn("session", self._until_stopped(work))
             if error := await self._outcome:
                 raise error
@@ -104,14 +104,14 @@ class Session:
     def _is_valid(self) -> bool:
         return self._peerings.stream_secret(self._peering.id) == self._secret
 
-    async def _follow_row(self) -> None:
+    async def _watch_peering(self) -> None:
         while self._is_valid():
             await next_change([self._peerings.all().watch])
         # A row that has vanished was lost in a restore, which must not end the peering for the peer.
         if (row := self._peerings.with_id(self._peering.id).value) and row.state == DELETING:
             self._is_deleted = True
             with suppress(TimeoutError):
-                async with asyncio.timeout(FAREWELL_S):
+                async with asyncio.timeout(TERMINATION_S):
                     await self._send(pb.ReplicationMessage(terminated=pb.Empty()))
                     self._half_close()
                     await asyncio.Event().wait()
@@ -123,12 +123,13 @@ class Session:
             if message.HasField("terminated") or not self._is_deleted:
                 await self._link.send(message.SerializeToString())
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             await self._send(pb.ReplicationMessage(heartbeat=pb.Empty()))
             await asyncio.sleep(HEARTBEAT_S)
 
-    async def _reply(self) -> None:
+    async def _send_requests(self) -> None:
+        """Subscribes to the peer's resources, and then sends an ACK or a NACK for each."""
         for url in _NAMES:
             if self._peering.is_dialer or url != r.SERVER_ADDRESSES_URL:
                 request = pb.Request(peering_id=self._peering.peer_id, resource_url=url)
@@ -175,9 +176,9 @@ class Session:
     async def _handle(self, message: pb.ReplicationMessage) -> None:
         match message.WhichOneof("payload"):
             case "request":
-                self._take_request(message.request)
+                self._handle_request(message.request)
             case "response":
-                await self._take_resource(message.response)
+                await self._handle_resource(message.response)
             case "heartbeat":
                 self._record.last_heartbeat_ns = time.time_ns()
             case "terminated":
@@ -187,7 +188,7 @@ class Session:
             case _:  # a later version may send more kinds
                 pass
 
-    def _take_request(self, request: pb.Request) -> None:
+    def _handle_request(self, request: pb.Request) -> None:
         if request.resource_url not in _NAMES:
             raise GrpcError(Status.INVALID_ARGUMENT, "subscription to an unknown resource URL")
         if not request.nonce:
@@ -196,7 +197,7 @@ class Session:
             reason = request.error.message if request.HasField("error") else None
             note_outcome(self._record.refused_exports, name, reason)
 
-    async def _take_resource(self, response: pb.Response) -> None:
+    async def _handle_resource(self, response: pb.Response) -> None:
         url, record = response.resource_url, self._record
         if url not in _NAMES or len(response.nonce) > NONCE_CHARS_MAX:
             raise GrpcError(Status.INVALID_ARGUMENT, "resource with an unknown URL or a long nonce")

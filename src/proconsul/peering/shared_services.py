@@ -27,7 +27,7 @@ from proconsul.util.steps import Steps
 
 
 class SharedServices:
-    """Both lists are sorted by the name of the service."""
+    """Lists the exported and the imported services, sorted by name."""
 
     def __init__(self, context: ServerContext) -> None:
         self._store, self._scanner = context.store, Scanner(context)

@@ -41,7 +41,7 @@ class NotLeadingError(ProconsulError):
 
 
 class Streams:
-    """One for each server. `run` is the leader routine."""
+    """The sessions of all peerings. Each server has one instance, whose `run` is a leader routine."""
 
     def __init__(self, context: ServerContext, tracker: StreamTracker) -> None:
         self.context, self.tracker, self._peerings = context, tracker, context.store.peerings
@@ -74,7 +74,7 @@ class Streams:
         return bucket.take(asyncio.get_running_loop().time())
 
     async def serve(self, peering: Peering, session: Session, first: bytes | None = None) -> None:
-        """Runs a session in place of the present one, whose connection may be dead without our knowing.
+        """Runs a session. It replaces the current one, whose connection may have failed unnoticed.
 
         Raises `NotLeadingError`, and the errors of the session and of Raft.
         """

@@ -29,7 +29,7 @@ class Cause(StrEnum):
     UNREACHABLE = "unreachable"
     """No address of the peer completed a TLS handshake. A gateway without a route looks the same."""
     NO_LOCAL_GATEWAY = "no-local-gateway"
-    """The same, while the stream should pass through our mesh gateways and none is registered."""
+    """The peer is unreachable, and the stream needs a mesh gateway of ours, but none is registered."""
     UNTRUSTED = "untrusted"
     """The acceptor's certificate does not match the roots that we have. Only a new token helps."""
     NO_LEADER = "no-leader"
@@ -104,7 +104,7 @@ class StreamRecord:
 
 
 class StreamTracker:
-    """One for each server. It is empty unless the server leads."""
+    """The records of all streams. Each server has one tracker, which is empty unless it leads."""
 
     def __init__(self) -> None:
         self._records: dict[str, StreamRecord] = {}
@@ -141,7 +141,7 @@ class StreamTracker:
 
 
 def note_outcome(refusals: dict[str, str], resource: str, reason: str | None) -> None:
-    """Records why a resource was refused, or with None that it was accepted. The oldest entry gives way."""
+    """Records why a resource was refused, or with None that it was accepted. The oldest entry is evicted."""
     refusals.pop(name := sanitized(resource), None)
     if reason is not None:
         refusals[name] = sanitized(reason)

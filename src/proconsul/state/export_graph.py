@@ -1,4 +1,4 @@
-"""Whether the discovery chains of services are safe to export (`agent/consul/state/config_entry.go`).
+"""Checks that the discovery chains of services are safe to export (`agent/consul/state/config_entry.go`).
 
 A peer reaches only our own datacenter, and verifies the names of a TCP service's targets itself. So an
 exported chain must not lead elsewhere, and one for TCP must not gain targets. Consul's state machine refuses

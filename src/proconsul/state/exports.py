@@ -42,7 +42,7 @@ class ExportedChain(NamedTuple):
 
 
 class Exports(NamedTuple):
-    """What one peer may see."""
+    """The services that are exported to one peer."""
 
     services: list[str]
     """The sorted names whose instances the peer can discover."""
@@ -56,7 +56,7 @@ class Exports(NamedTuple):
 
 
 class ExportQueries:
-    """Reads of what is exported. A peering that has ended, or does not exist, has no exports."""
+    """Reads of the exports. A peering that has ended, or does not exist, has no exports."""
 
     __slots__ = ("_entries", "_peerings", "_tables", "_watches")
 

@@ -23,7 +23,7 @@ from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.rpc.grpc.client import GrpcClient
 from proconsul.rpc.grpc.public import DELTA_ADS
 from proconsul.testing.waiting import until
-from tests.support.peer_stream_support import RawPeer, Site, drain, one_site, receive, send
+from tests.support.peered_servers import RawPeer, Site, drain, one_site, receive, send
 
 SIGN = "/hashicorp.consul.connectca.ConnectCAService/Sign"
 LOGIN = "/hashicorp.consul.acl.ACLService/Login"

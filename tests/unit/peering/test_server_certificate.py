@@ -28,7 +28,7 @@ from proconsul.settings.tls import Tls
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
-from tests.support.peer_stream_support import RawPeer, one_site
+from tests.support.peered_servers import RawPeer, one_site
 from tests.support.server_support import LOOPBACK
 from tests.support.single_server import call, leading_server
 

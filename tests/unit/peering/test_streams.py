@@ -23,7 +23,7 @@ from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.testing.ports import free_port
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
-from tests.support.peer_stream_support import RawPeer, Site, new_server, one_site, peered, sites
+from tests.support.peered_servers import RawPeer, Site, new_server, one_site, peered, sites
 from tests.support.server_support import LOOPBACK
 
 

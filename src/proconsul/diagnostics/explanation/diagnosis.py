@@ -36,7 +36,7 @@ from proconsul.domain.mesh.rules import (
     proxy_filter,
     without_ignored_checks,
 )
-from proconsul.domain.peering.names import imported_name
+from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.rpc import methods
 

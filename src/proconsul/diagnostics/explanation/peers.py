@@ -32,7 +32,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.peering.names import place_of
+from proconsul.domain.peering.report_names import peer_label
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.federation.status.overview.findings import Problem
 from proconsul.net.local_addresses import is_routable
@@ -76,7 +76,7 @@ def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
 def peer_intention_hop(facts: Facts, service: str, peer: str) -> Hop:
     """Returns the hop of the peer's intentions, which are never known."""
     allow = remedies.at_peer(peer, remedies.allow("", facts.call.source, OUR_NAME, service))
-    return Hop("intention", place_of(peer)).unknown(
+    return Hop("intention", peer_label(peer)).unknown(
         "peer-decides",
         f"The intentions of {peer} decide, and a peer does not show them.",
         f"{remedy_text(provided('calls are closed or get 403', allow))}.",
@@ -87,7 +87,7 @@ def hops_from_peer(facts: Facts, peer: str) -> list[Hop]:
     """Returns the hops of a call from a peer, up to our mesh gateway."""
     reason = f"Only {peer} can check that its {facts.call.source} has a sidecar with this upstream."
     peering, row = _peering_hop(facts, peer)
-    hops = [Hop("source", place_of(peer)).works(reason), peering]
+    hops = [Hop("source", peer_label(peer)).works(reason), peering]
     if row and peering.verdict is not Verdict.FAILS:
         hops += _export_hop(facts, row), own_gateways_hop(facts)
     return hops
@@ -138,7 +138,7 @@ def _imported_hop(
         else:
             hop = _stopped(replace(hop, hop="export"), diagnosis.not_imported(peer, [service]))
         hop = facts.absent(hop, hop.cause, hop.reason, hop.remedy)
-    return replace(hop, datacenter=place_of(peer)), healthy
+    return replace(hop, datacenter=peer_label(peer)), healthy
 
 
 def _export_hop(facts: Facts, row: PeerRow) -> Hop:
@@ -156,7 +156,7 @@ def _handshake_hop(
     facts: Facts, peer: str, gateways: InstanceRows, *, is_local: bool
 ) -> Iterator[Hop]:
     """Dials what the sidecar dials, and verifies the answer with the peer's roots alone."""
-    here, hop = facts.call.datacenter, Hop("handshake", place_of(peer))
+    here, hop = facts.call.datacenter, Hop("handshake", peer_label(peer))
     read = facts.get(methods.PEERING_READ, PeeringQuery(datacenter=here, name=peer)).response
     roots = "\n".join((read and read.peering and read.peering.peer_ca_pems) or ())
     names = names_of(gateways[0])

@@ -20,7 +20,7 @@ from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.peering.names import imported_name
+from proconsul.domain.peering.report_names import imported_name
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.rpc import methods

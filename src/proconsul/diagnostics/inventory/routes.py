@@ -27,7 +27,7 @@ from proconsul.domain.mesh.rules import (
     gateway_mode_entries,
     gateway_mode_of,
 )
-from proconsul.domain.peering.names import imported_name
+from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.template import CompiledTemplate, compile_template
 from proconsul.domain.queries.types import PreparedQuery, QueryFailoverTarget, ServiceQuery
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of

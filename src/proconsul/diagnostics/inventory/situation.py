@@ -13,7 +13,7 @@ from proconsul.domain.federation.states import exposed
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
-from proconsul.domain.peering.names import imported_name, place_of
+from proconsul.domain.peering.report_names import imported_name, peer_label
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
@@ -180,7 +180,7 @@ class Situation:
                 Selector(route.query).selects if route.query else lambda row: health_of(row)[0]
             )
             healthy = 0 if is_cut else sum(map(is_usable, rows))
-        return Place(imported_name(target.service, peer), "", place_of(peer), healthy)
+        return Place(imported_name(target.service, peer), "", peer_label(peer), healthy)
 
     def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:
         self._inventory.check_budget()

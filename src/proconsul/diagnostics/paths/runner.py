@@ -16,7 +16,7 @@ from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.domain.peering.names import place_of, split_imported_name
+from proconsul.domain.peering.report_names import peer_label, split_imported_name
 from proconsul.federation.status.causes import Cause
 from proconsul.federation.status.overview import findings
 from proconsul.federation.status.overview.client import ProbeClient
@@ -68,7 +68,7 @@ class PathTest:
             if any(path.target.endswith(f" in {wanted}") for path in other.paths):
                 report = other
         passed = (hop.datacenter for path in report.paths for hop in path.hops)
-        passed = (name for name in passed if not name.endswith(place_of("")))
+        passed = (name for name in passed if not name.endswith(peer_label("")))
         there = wanted or next((name for name in passed if name != self._here), self._here)
         if there == self._here or not facts.authorizer.operator_read():
             return report

@@ -1,6 +1,6 @@
 """The form in which peers share an instance (`agent/grpc-external/services/peerstream`).
 
-Exporter and importer both reduce an instance to this form, so neither depends on the other to do so.
+Exporter and importer both reduce an instance to this form, so neither relies on the other side.
 """
 
 from __future__ import annotations

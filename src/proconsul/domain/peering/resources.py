@@ -28,4 +28,4 @@ BUNDLE_BYTES_MAX = 513 << 10
 
 WRITES_PER_S = 100
 WRITTEN_BYTES_PER_S = 512 << 10
-"""A peer that sends more changes is not refused, but has to wait: it would not send them again."""
+"""A faster peer is throttled rather than refused, because it would not resend a refused change."""

@@ -18,7 +18,7 @@ from proconsul.domain.fields import Tag, ToJson
 PENDING, ESTABLISHING, ACTIVE, FAILING = "pending", "establishing", "active", "failing"
 """Only the first two are stored. The leader derives the others from the stream."""
 DELETING, TERMINATED = "deleting", "terminated"
-"""We have deleted the peering, or the peer has. A terminated one stays until it is deleted here too."""
+"""We have deleted the peering, or the peer has. A terminated peering stays until we delete it too."""
 
 
 class RemoteInfo(GoStruct, frozen=True, gc=False):
@@ -30,7 +30,7 @@ class RemoteInfo(GoStruct, frozen=True, gc=False):
 
 
 class StreamStatus(GoStruct, frozen=True, gc=False):
-    """What the leader knows about the stream to a peer. It is never stored."""
+    """The leader's view of the stream to a peer. It is never stored."""
 
     imported_services: list[str] | None = None
     exported_services: list[str] | None = None

@@ -13,7 +13,7 @@ from proconsul.domain.federation.remedies import (
     wait,
 )
 from proconsul.peering.status import remedies
-from proconsul.peering.status.facts import Connection, Home, Services, StreamReport, Trust
+from proconsul.peering.status.facts import Connection, LocalSide, Services, StreamReport, Trust
 from proconsul.peering.status.report import (
     Finding,
     PeerProblem,
@@ -31,14 +31,14 @@ CALLER = "<its service>"
 """Stands for the peer's service in an intention, since we do not know its callers."""
 
 
-def diagnose(home: Home, connection: Connection, trust: Trust, services: Services) -> PeerRow:
+def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: Services) -> PeerRow:
     """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
     peering, stream = connection.peering, connection.stream or StreamReport()
-    problems = list(filter(None, [stream_problem(home, connection)]))
+    problems = list(filter(None, [stream_problem(local, connection)]))
     if not peering.has_ended:
-        problems += _of_trust(home, peering.name, trust, stream)
+        problems += _of_trust(local, peering.name, trust, stream)
         problems += _of_refusals(peering.name, stream)
-        problems += _of_exports(home, peering.name, services)
+        problems += _of_exports(local, peering.name, services)
         if stream.is_connected:  # otherwise the imports are missing or old because of the stream
             problems += _of_imports(peering.name, services)
     return PeerRow(
@@ -70,15 +70,17 @@ def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[PeerProblem
         )
 
 
-def _of_trust(home: Home, peer: str, trust: Trust, stream: StreamReport) -> Iterator[PeerProblem]:
+def _of_trust(
+    local: LocalSide, peer: str, trust: Trust, stream: StreamReport
+) -> Iterator[PeerProblem]:
     by_stream = investigate("bring the stream back, which carries the roots in both directions")
     if trust.refusal:
         yield Finding.BUNDLE_REFUSED.problem(
             f"proxies do not trust the peer's bundle, because {trust.refusal}",
             investigate("the peer needs a mesh CA of its own, and not a copy of another cluster's")
-            + provided("it cannot have one", remedies.delete(home.datacenter, peer)),
+            + provided("it cannot have one", remedies.delete(local.datacenter, peer)),
         )
-    elif trust.domain and trust.expires_s <= home.now_s:
+    elif trust.domain and trust.expires_s <= local.now_s:
         rotate = remedies.at_peer(peer, investigate("the peer has to rotate the root of its mesh"))
         yield Finding.BUNDLE_EXPIRED.problem(
             "the trust bundle is out of date: it has no root that is still valid",
@@ -89,7 +91,7 @@ def _of_trust(home: Home, peer: str, trust: Trust, stream: StreamReport) -> Iter
             "we have no trust bundle of the peer, so calls fail in both directions",
             wait("it is sent when the stream begins") + provided(NO_HELP, remedies.ask_peer(peer)),
         )
-    if trust.domain and not stream.is_connected and 0 < stream.since_ns < home.rotated_ns:
+    if trust.domain and not stream.is_connected and 0 < stream.since_ns < local.rotated_ns:
         yield Finding.ROOTS_NOT_SENT.problem(
             "the peer's trust bundle of us is out of date: our CA got a new root while the stream was"
             " down. Calls work only while the old root cross-signs the new one",
@@ -117,21 +119,21 @@ def _refusals(reasons: Sequence[tuple[str, str]]) -> str:
     return f"{quoted(name)}{others}: {quoted(reason)}"
 
 
-def _of_exports(home: Home, peer: str, services: Services) -> Iterator[PeerProblem]:
-    here = home.datacenter
-    if services.offered and not home.healthy_gateways:
+def _of_exports(local: LocalSide, peer: str, services: Services) -> Iterator[PeerProblem]:
+    here = local.datacenter
+    if services.in_mesh and not local.healthy_gateways:
         yield Finding.NO_GATEWAY.problem(
-            f"there is no healthy mesh gateway in {here}, so the peer cannot call {listed(services.offered)}",
-            remedies.start_gateway(here, is_registered=bool(home.gateways)),
+            f"there is no healthy mesh gateway in {here}, so the peer cannot call {listed(services.in_mesh)}",
+            remedies.start_gateway(here, is_registered=bool(local.gateways)),
         )
     if services.bad_chains:
         yield bad_chain(here, services.bad_chains)
-    if names := services.closed:
+    if names := services.without_intention:
         yield Finding.NO_INTENTION.problem(
             f"no intention allows any service of the peer to call {listed(names)}",
             remedies.allow(here, CALLER, peer, names[0]),
         )
-    if names := services.intended:
+    if names := services.unexported:
         yield Finding.NOT_EXPORTED.problem(
             f"intentions allow the peer to call services that are not exported to it: {listed(names)}",
             remedies.export(here, names[0], peer),

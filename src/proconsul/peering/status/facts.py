@@ -1,4 +1,4 @@
-"""Reads from the state what the diagnosis of a peering needs. The leader adds what it knows of the stream."""
+"""Collects the facts for the diagnosis of a peering, from the state and from the leader's stream records."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _BAD_CHAIN = "its discovery chain does not compile, or leads to the servers"
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class LocalSide:
     """Our side of all peerings."""
 
     datacenter: str
@@ -95,7 +95,7 @@ class Trust:
 
 @dataclass(slots=True)
 class Services:
-    """Sorted names. Intentions and upstreams count only if the token may read them."""
+    """The sorted names of one peering's services. Intentions and upstreams count if they are readable."""
 
     imported: list[str] = field(default_factory=list)
     reachable: list[str] = field(default_factory=list)
@@ -103,19 +103,19 @@ class Services:
     called: list[str] = field(default_factory=list)
     """The peer's services that our upstreams, redirects and failover targets name."""
     exported: list[str] = field(default_factory=list)
-    offered: list[str] = field(default_factory=list)
+    in_mesh: list[str] = field(default_factory=list)
     """The exported services that the peer can call through our gateways."""
     bad_chains: dict[str, str] = field(default_factory=dict)
     """The exported services whose chains the gateways do not serve, with the reason."""
-    closed: list[str] = field(default_factory=list)
-    """The targets of the offered services that admit no service of the peer."""
-    intended: list[str] = field(default_factory=list)
+    without_intention: list[str] = field(default_factory=list)
+    """The targets of `in_mesh` that no service of the peer may call."""
+    unexported: list[str] = field(default_factory=list)
     """Our services that have an intention for the peer, but to which no export leads."""
 
 
-def read_home(store: Store, datacenter: str, now_s: float) -> Home:
+def read_local_side(store: Store, datacenter: str, now_s: float) -> LocalSide:
     gateways, roots = store.catalog.mesh_gateways().value, store.connect.roots().value
-    return Home(
+    return LocalSide(
         datacenter,
         now_s,
         len(gateways),
@@ -169,10 +169,9 @@ class ServiceReader:
         found: dict[str, set[str]] = {}
         for row in (yield from self._store.catalog.service_dump(CONNECT_PROXY)).value:
             proxy = row.service.proxy
+            caller = proxy.destination_service_name
             for upstream in proxy.upstreams or ():
-                if (peer := upstream.destination_peer) and self._authorizer.service_read(
-                    proxy.destination_service_name
-                ):
+                if (peer := upstream.destination_peer) and self._authorizer.service_read(caller):
                     found.setdefault(go_lower(peer), set()).add(upstream.destination_name)
             yield
         for entry in self._store.config_entries.all(kinds.SERVICE_RESOLVER).value:
@@ -180,10 +179,8 @@ class ServiceReader:
                 self._authorizer
             ):
                 failovers = (entry.failover or {}).values()
-                for to in (
-                    entry.redirect,
-                    *(to for rule in failovers for to in rule.targets or ()),
-                ):
+                targets = [to for rule in failovers for to in rule.targets or ()]
+                for to in (entry.redirect, *targets):
                     if to and to.peer:
                         found.setdefault(go_lower(to.peer), set()).add(to.service or entry.name)
             yield
@@ -206,11 +203,10 @@ class ServiceReader:
 
     def _add_exports(self, found: Services, peer: str) -> Steps[None]:
         exports = (yield from self._store.exports.to_peer(peer, self._datacenter)).value
-        found.exported, found.offered = exports.names, sorted(exports.chains)
+        found.exported, found.in_mesh = exports.names, sorted(exports.chains)
         entries = ChainEntries.of(self._store.config_entries.find)
-        for name in sorted(
-            routed_names(self._store.tables) & {*exports.services} - {*exports.chains}
-        ):
+        without_chain = {*exports.services} - {*exports.chains}
+        for name in sorted(routed_names(self._store.tables) & without_chain):
             found.bad_chains[name] = chain_problem(name, entries) or _BAD_CHAIN
             yield
         may_read = self._authorizer.intention_read
@@ -219,16 +215,16 @@ class ServiceReader:
             entry = IntentionMatchEntry(DEFAULT_NAMESPACE, name)
             matching = yield from self._store.intentions.matching(MATCH_DESTINATION, entry)
             if not self._admits_any(by_cluster(matching.value).get(go_lower(peer), ())):
-                found.closed.append(name)
+                found.without_intention.append(name)
         intentions = by_cluster((yield from self._store.intentions.all()).value.all)
         intended = {
             row.destination_name for row in intentions.get(go_lower(peer), ()) if self._grants(row)
         }
         unexported = intended - targets - {kinds.WILDCARD, *exports.names}
-        found.intended = sorted(filter(may_read, unexported))
+        found.unexported = sorted(filter(may_read, unexported))
 
     def _admits_any(self, intentions: Sequence[Intention]) -> bool:
-        """The intentions are in the order in which they decide."""
+        """Returns True if some service may call. The intentions must be sorted by precedence."""
         denied = set[str]()
         for intention in intentions:
             if intention.source_name not in denied:

@@ -45,7 +45,7 @@ Streams = dict[str, facts.StreamReport]
 
 
 class PeeringReporter:
-    """One for each server."""
+    """Diagnoses all peerings for one token. Each server has one."""
 
     def __init__(
         self, context: ServerContext, tracker: StreamTracker, routes: ServerRoutes, router: Router
@@ -104,23 +104,25 @@ class PeeringReporter:
                 }
         return {}
 
-    def home(self) -> facts.Home:
+    def local_side(self) -> facts.LocalSide:
         """Returns our side of all peerings."""
-        return facts.read_home(self._store, self._context.datacenter, self._context.unix_ns() / 1e9)
+        return facts.read_local_side(
+            self._store, self._context.datacenter, self._context.unix_ns() / 1e9
+        )
 
     def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
         store, here, rows = self._store, self._context.datacenter, []
         default_allows = self._context.config.acl.allows_calls_by_default
         reader = facts.ServiceReader(store, here, authorizer, default_allows=default_allows)
         if peerings := store.peerings.all().value:
-            home, called = self.home(), (yield from reader.called())
+            local, called = self.local_side(), (yield from reader.called())
             for peering in peerings:
                 connection = facts.read_connection(store, peering, streams.get(peering.id))
                 services = yield from reader.read(
                     connection, called.get(go_lower(peering.name), set())
                 )
                 trust = facts.read_trust(store, peering.name)
-                rows.append(diagnose(home, connection, trust, services))
+                rows.append(diagnose(local, connection, trust, services))
         entry = store.config_entries.of_type(ExportedServicesConfigEntry, EXPORTS_NAME).value
         exported = entry.services if entry and entry.can_read(authorizer) else None
         consumers = {to.peer for service in exported or () for to in service.consumers or ()}

@@ -1,6 +1,6 @@
-"""Finds out why a peering has no stream, and what brings it back. There is no I/O here.
+"""Finds out why a peering has no stream, and how to fix that. There is no I/O here.
 
-Only the dialer learns why its attempts fail. The acceptor sees refused callers, who may be anybody.
+Only the dialer learns why its attempts fail. The acceptor sees refused callers, but cannot identify them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.peering.types import DELETING, TERMINATED
 from proconsul.peering.status import remedies
-from proconsul.peering.status.facts import Connection, Home
+from proconsul.peering.status.facts import Connection, LocalSide
 from proconsul.peering.status.report import Finding, PeerProblem, listed, quoted
 from proconsul.peering.tracker import Cause, Failure
 
@@ -45,9 +45,9 @@ _NEEDS_NEW_TOKEN = {
 }
 
 
-def stream_problem(home: Home, connection: Connection) -> PeerProblem | None:
+def stream_problem(local: LocalSide, connection: Connection) -> PeerProblem | None:
     """Returns None exactly if the stream is known to be connected."""
-    peering, stream, here = connection.peering, connection.stream, home.datacenter
+    peering, stream, here = connection.peering, connection.stream, local.datacenter
     if peering.state == DELETING:
         return Finding.DELETING.problem(
             "the peering was deleted here", wait("the leader is removing the imported data")
@@ -64,26 +64,26 @@ def stream_problem(home: Home, connection: Connection) -> PeerProblem | None:
     if stream.is_connected:
         return None
     if peering.is_dialer:
-        return _of_dialer(home, connection, stream.failure)
-    return _of_acceptor(home, connection, stream.failure, stream.refused_attempt)
+        return _of_dialer(local, connection, stream.failure)
+    return _of_acceptor(local, connection, stream.failure, stream.refused_attempt)
 
 
-def _of_dialer(home: Home, connection: Connection, failure: Failure | None) -> PeerProblem:
+def _of_dialer(local: LocalSide, connection: Connection, failure: Failure | None) -> PeerProblem:
     peer = connection.peering.name
-    renew = remedies.new_token(home.datacenter, peer, is_dialer=True)
+    renew = remedies.new_token(local.datacenter, peer, is_dialer=True)
     if failure and failure.cause is Cause.UNTRUSTED and failure.count < UNTRUSTED_ATTEMPTS_MIN:
         return _broken(peer, failure)
     if failure and failure.cause in _NEEDS_NEW_TOKEN:
         finding, reason = _NEEDS_NEW_TOKEN[failure.cause]
         if finding is Finding.UNKNOWN_AT_PEER:
-            renew += provided("it was deleted on purpose", remedies.delete(home.datacenter, peer))
+            renew += provided("it was deleted on purpose", remedies.delete(local.datacenter, peer))
         return finding.problem(reason, renew)
     # The token is not stored, so the leader cannot repeat an exchange that has failed.
-    then = () if connection.has_secret else remedies.establish(home.datacenter, peer)
-    if problem := _without_gateway(home, then):
+    then = () if connection.has_secret else remedies.establish(local.datacenter, peer)
+    if problem := _without_gateway(local, then):
         return problem
     if failure and failure.cause in {Cause.UNREACHABLE, Cause.NO_LOCAL_GATEWAY}:
-        return _unreachable(home, connection, failure, then, renew)
+        return _unreachable(local, connection, failure, then, renew)
     if not connection.has_secret:
         return Finding.NOT_ESTABLISHED.problem("no token has been exchanged for a secret", renew)
     if failure is None:
@@ -95,13 +95,13 @@ def _of_dialer(home: Home, connection: Connection, failure: Failure | None) -> P
 
 
 def _unreachable(
-    home: Home, connection: Connection, failure: Failure, then: Remedy, renew: Remedy
+    local: LocalSide, connection: Connection, failure: Failure, then: Remedy, renew: Remedy
 ) -> PeerProblem:
     """A gateway closes the connection both if it has no route and if the next hop is down."""
-    here, peer = home.datacenter, connection.peering.name
+    here, peer = local.datacenter, connection.peering.name
     addresses = listed([quoted(address) for address in connection.peering.addresses])
     source, route, of_gateway = f"the servers of {here}", "directly", Remedy()
-    if home.through_gateways:
+    if local.through_gateways:
         source, route = f"the mesh gateways of {here}", "through our mesh gateways"
         of_gateway = provided(
             "our gateway's /clusters lists none of these addresses",
@@ -121,11 +121,11 @@ def _unreachable(
 
 
 def _of_acceptor(
-    home: Home, connection: Connection, failure: Failure | None, refused: Failure | None
+    local: LocalSide, connection: Connection, failure: Failure | None, refused: Failure | None
 ) -> PeerProblem:
     peer = connection.peering.name
-    renew = remedies.new_token(home.datacenter, peer, is_dialer=False)
-    if problem := _without_gateway(home, ()):
+    renew = remedies.new_token(local.datacenter, peer, is_dialer=False)
+    if problem := _without_gateway(local, ()):
         return problem
     if refused and refused.cause is Cause.TOKEN_REFUSED:
         reason = (
@@ -142,23 +142,23 @@ def _of_acceptor(
         )
     if failure and failure.cause is Cause.PROTOCOL:
         return _broken(peer, failure)
-    if not home.addresses:
-        remedy = investigate(f"set `ports.grpc_tls` on the servers of {home.datacenter}")
+    if not local.addresses:
+        remedy = investigate(f"set `ports.grpc_tls` on the servers of {local.datacenter}")
         reason = "no server has a port for peers, so only external addresses of a token can work"
         return Finding.NO_ADDRESS.problem(reason, remedy + provided(NO_HELP, renew))
-    lost = f"the peer has lost the peering, or dials none of {listed(home.addresses)}"
+    lost = f"the peer has lost the peering, or dials none of {listed(local.addresses)}"
     return Finding.NOT_DIALED.problem(
         "the peer does not connect, and only the peer knows why",
         remedies.ask_peer(peer) + provided(lost, renew),
     )
 
 
-def _without_gateway(home: Home, then: Remedy) -> PeerProblem | None:
-    if not home.through_gateways or home.healthy_gateways:
+def _without_gateway(local: LocalSide, then: Remedy) -> PeerProblem | None:
+    if not local.through_gateways or local.healthy_gateways:
         return None
     return Finding.NO_STREAM_GATEWAY.problem(
-        f"PeerThroughMeshGateways is set, but {home.datacenter} has no healthy mesh gateway",
-        remedies.start_gateway(home.datacenter, is_registered=bool(home.gateways)) + then,
+        f"PeerThroughMeshGateways is set, but {local.datacenter} has no healthy mesh gateway",
+        remedies.start_gateway(local.datacenter, is_registered=bool(local.gateways)) + then,
     )
 
 

@@ -113,7 +113,7 @@ def test_a_peering_that_has_ended_has_no_other_problem() -> None:
 def test_a_stream_about_which_the_leader_is_silent_is_not_green() -> None:
     connection = facts.Connection(Peered().row, None, has_secret=True)
     row = diagnose(
-        facts.Home("dc1", 0.0), connection, facts.Trust(DOMAIN, "", 1.0), facts.Services()
+        facts.LocalSide("dc1", 0.0), connection, facts.Trust(DOMAIN, "", 1.0), facts.Services()
     )
     assert (row.health, row.problems[0].cause) == ("unknown", "not-checked")
     assert not HEALTHY.with_peering(PeeringReport((row,))).healthy
@@ -144,8 +144,8 @@ def test_the_peer_lacks_a_root_that_is_newer_than_the_outage(
     rotated_ns: int, is_outdated: bool
 ) -> None:
     connection = facts.Connection(Peered().row, facts.StreamReport(since_ns=5), has_secret=True)
-    home = facts.Home("dc1", 0.0, rotated_ns=rotated_ns)
-    row = diagnose(home, connection, facts.Trust(DOMAIN, "", 1.0), facts.Services())
+    local = facts.LocalSide("dc1", 0.0, rotated_ns=rotated_ns)
+    row = diagnose(local, connection, facts.Trust(DOMAIN, "", 1.0), facts.Services())
     assert (row.problems[-1].cause == "roots-not-sent") == is_outdated
 
 

@@ -58,15 +58,17 @@ class PeerRecorder:
 
     def _sample(self, streams: Streams) -> Iterator[tuple[h.Track, State | None]]:
         """Yields None for a stream about which nothing is known."""
-        store, home = self._context.store, self._reporter.home()
+        store, local = self._context.store, self._reporter.local_side()
         for peering in store.peerings.all().value:
-            problem = stream_problem(home, read_connection(store, peering, streams.get(peering.id)))
+            problem = stream_problem(
+                local, read_connection(store, peering, streams.get(peering.id))
+            )
             state: State | None = None if problem else (h.WORKS, "")
             if problem and problem.health == FAILS:
                 state = h.PENDING if problem.cause in _WAITING else h.FAILS, problem.cause
-            yield (home.datacenter, h.PEER, peering.name), state
+            yield (local.datacenter, h.PEER, peering.name), state
             if bundle := store.peerings.bundle(peering.name).value:
-                yield (home.datacenter, h.BUNDLE, peering.name), (h.WORKS, digest_of(bundle))
+                yield (local.datacenter, h.BUNDLE, peering.name), (h.WORKS, digest_of(bundle))
 
     def _record(self, found: dict[h.Track, State | None]) -> None:
         changed = {

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 
-def place_of(peer: str) -> str:
+def peer_label(peer: str) -> str:
     """Returns what reports show in place of a datacenter. No datacenter has a dot in its name."""
     return f"{peer}.peer"
 
 
 def imported_name(service: str, peer: str) -> str:
-    """Returns the name of a peer's service in reports, where it must not pass for our own."""
-    return f"{service}.{place_of(peer)}" if peer else service
+    """Returns the name of a peer's service in reports, which differs from that of a local service."""
+    return f"{service}.{peer_label(peer)}" if peer else service
 
 
 def split_imported_name(name: str) -> tuple[str, str]:
