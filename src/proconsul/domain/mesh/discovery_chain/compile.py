@@ -43,6 +43,8 @@ SPLITS_MAX = 10_000
 """The limit for one splitter after others were merged into it, since their splits multiply."""
 MERGED_SPLITS_MAX = 100_000
 """The limit for all splitters of a chain together."""
+_NO_INSTANCE = ServiceResolverSubset(filter='Service.Service == ""')
+"""Agents of Consul 1.8 ignore the peer of a target, and would call the local service of that name."""
 
 Splits: TypeAlias = dict[str, list[t.DiscoverySplit]]
 """The splits by the key of their splitter."""
@@ -226,7 +228,7 @@ def _shown_target(
     if target.peer:
         shown = replace(shown, peer=target.peer, sni="", name="")
     if not request.partition:
-        return shown
+        return replace(shown, subset=_NO_INSTANCE) if target.peer else shown
     layers = () if external_sni else (entries.service(target.service), entries.proxy)
     is_direct = any(
         row and row.transparent_proxy and row.transparent_proxy.dialed_directly for row in layers

@@ -216,3 +216,4 @@ def test_a_redirect_to_a_peer_does_not_reach_the_local_service_of_that_name() ->
     stored = c.ServiceResolverConfigEntry("service-resolver", "main", redirect=redirect)
     (target,) = (compiled(stored).targets or {}).values()
     assert (target.peer, target.datacenter, target.sni) == ("east", "", "")
+    assert target.subset.filter == 'Service.Service == ""'  # for agents that do not know `peer`
