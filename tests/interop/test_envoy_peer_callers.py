@@ -190,10 +190,6 @@ async def test_a_bad_trust_bundle_affects_only_its_own_peer(
         await cluster.admits(acme.leaf("web"), "acme")
         hostile = [
             evil.bundle("ours", trust_domain=DOMAIN),
-            evil.bundle("theirs", trust_domain=acme.domain, create_index=1),
-            evil.bundle(
-                "added", trust_domain=acme.domain, root_pems=[acme.root, evil.root], create_index=1
-            ),
             evil.bundle("pattern", trust_domain="(.*"),
             evil.bundle("partition", exported_partition="(.*"),
             evil.bundle("garbage", root_pems=["?", GARBAGE]),
@@ -201,17 +197,22 @@ async def test_a_bad_trust_bundle_affects_only_its_own_peer(
         ]
         late = Authority("late.consul")
         bundles = [
-            acme.bundle("acme"),
+            evil.bundle("copy", trust_domain=acme.domain),
+            acme.bundle("acme", create_index=1),
             *hostile,
             late.bundle("zed", root_pems=[GARBAGE, late.root]),
         ]
         cluster.peer_with(*bundles)
         cluster.export(**{bundle.peer_name: ["db", "api"] for bundle in bundles})
-        cluster.intend(deny("shop", "acme"))
+        cluster.intend(deny("shop", "acme"), deny("web", "copy"))
         await cluster.admits(late.leaf("web"), "zed")
         await cluster.until(lambda: cluster.reaches(acme.leaf("shop"), "acme"), NEITHER)
         assert await cluster.reaches(acme.leaf("web"), "acme") == BOTH
         assert await cluster.hears(ours.leaf("web"), LOCAL_DB)
+        # With acme's trust domain, it still has only its own intentions.
+        assert await cluster.reaches(evil.issue(acme.id("shop")), "copy") == BOTH
+        for peer in ("acme", "copy"):
+            assert await cluster.reaches(evil.issue(acme.id("web")), peer) == NEITHER
         for bundle in hostile:
             for uri in (ours.id("web"), acme.id("web"), evil.id("web")):
                 assert await cluster.reaches(evil.issue(uri), bundle.peer_name) == NEITHER, bundle

@@ -19,7 +19,6 @@ from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.mesh.virtual_ips import TAG
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.service_names import claimed_domain
-from proconsul.domain.peering.trust import trusted_bundles
 from proconsul.peering.import_plan import measure
 from proconsul.peering.session import Session
 from proconsul.peering.tracker import StreamRecord
@@ -179,7 +178,6 @@ def _catalog_rows(t: Tables) -> bytes:
 def _protected_state(leader: Leader) -> list[object]:
     t = leader.store.tables
     links = effective_links(t, t.gateway_services)
-    trusted = trusted_bundles(t.trust_bundles.values(), {OURS})
     return [
         *map(_catalog_rows, (t, t.imported[SECRET])),
         *map(leader.addresses, ("", SECRET)),
@@ -187,7 +185,7 @@ def _protected_state(leader: Leader) -> list[object]:
         dict(t.peering_secrets),
         t.peerings[SECRET],
         [replace(row, create_index=0, modify_index=0) for row in links],
-        next(row for row in trusted if row.trust_domain == WEST),
+        t.trust_bundles[SECRET],
         list(t.imported.keys() - {"east"}),
     ]
 

@@ -103,10 +103,12 @@ async def test_a_dangerous_resource_is_refused_and_writes_nothing(
     assert not leader.log
 
 
-async def test_a_new_peer_cannot_claim_a_taken_domain_with_its_own_root(leader: Leader) -> None:
-    await (await leader.importer("west")).apply(*bundle(WEST))
-    with pytest.raises(DomainError, match="belongs to another peer"):
-        await (await leader.importer()).apply(*bundle(WEST, root("own")))
+async def test_a_peer_that_claims_a_domain_first_cannot_shut_out_its_owner(leader: Leader) -> None:
+    await (await leader.importer()).apply(*bundle(WEST, root("own")))
+    west = await leader.importer("west")
+    for roots in ([root("old")], [root("old"), root("new")], [root("new")]):
+        await west.apply(*bundle(WEST, *roots))
+        assert leader.store.tables.trust_bundles["west"].root_pems == roots
 
 
 async def test_a_leaf_is_no_root(leader: Leader, tmp_path: Path) -> None:

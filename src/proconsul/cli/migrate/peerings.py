@@ -10,7 +10,7 @@ from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.peering import resources
 from proconsul.domain.peering.protobuf import to_message
-from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
+from proconsul.domain.peering.trust import bundle_problem
 from proconsul.peering.import_checks import Sender, read_instance
 from proconsul.peering.import_plan import measure
 from proconsul.proto.peer_resources_pb2 import Instance
@@ -37,13 +37,11 @@ def check_peerings(findings: Findings) -> None:
         for _, problem in unsafe_chains(store.tables)
     )
     own_domain = store.connect.trust_domain
-    trusted = trusted_bundles(store.peerings.bundles().value, {own_domain})
     hosts = [server.address[0] for server in findings.members]
     is_on_loopback = any(is_ip(host) and ip_address(host).is_loopback for host in hosts)
     for name in (row.name for row in peerings):
         bundle = store.peerings.bundle(name).value
-        if bundle and bundle not in trusted:
-            problem = bundle_problem(bundle, {own_domain}, trusted)
+        if bundle and (problem := bundle_problem(bundle, {own_domain})):
             findings.obstacles.append(f"We would not trust the peer {name}, because {problem}")
         if catalog := store.tables.imported.get(go_lower(name)):
             sender = Sender(name, bundle.trust_domain if bundle else "", own_domain, is_on_loopback)

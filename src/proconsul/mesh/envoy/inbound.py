@@ -141,7 +141,10 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     """Returns the encoded rules for all callers, and the guard of each filter chain."""
     access = access if is_http else access.without_permissions()
     allowed = rules(access)
-    digest = digest_of(encode(allowed), _DIGEST_BYTES)
+    # A peer chooses its origin. If the digest had it, the peer could close the connections of our services.
+    peers = {name: replace(own, origin="") for name, own in access.peers.items()}
+    stable = rules(replace(access, peers=peers)) if access.gateway_datacenter else allowed
+    digest = digest_of(encode(stable), _DIGEST_BYTES)
     # A denied HTTP caller gets 403, which says more than a closed connection.
     filters = () if is_http else (encode(_rbac_filter(allowed)),)
     guards = [_Guard((), digest, filters, encode(caller_check(access, is_http=is_http)))]

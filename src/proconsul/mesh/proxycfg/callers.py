@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from functools import partial
+from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain import errors
 from proconsul.domain.peering.requests import ServiceBundlesQuery
-from proconsul.domain.peering.trust import trusted_bundles
+from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import TrustBundle
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.tls import PeerTrust, Trust
@@ -36,8 +37,8 @@ WITHOUT_PEERING = (errors.UnknownMethodError, errors.PeeringDisabledError)
 class _Callers(Struct, frozen=True):
     trusted: tuple[PeerTrust, ...] = ()
     """Oldest first."""
-    refused: tuple[str, ...] = ()
-    """The names of the other peers."""
+    left_out: tuple[tuple[str, str], ...] = ()
+    """The other peers, each with the reason."""
 
 
 def calling_peers(
@@ -49,9 +50,8 @@ def calling_peers(
     an agent that starts during an outage would take the peers away from a running Envoy.
     """
     found = inputs.get_section(f"the peers of {service}", _callers, service, kind, trust.domains)
-    for name in found.refused if found else ():
-        reason = "its trust bundle is invalid, or claims a trust domain that is taken"
-        inputs.leave_out(f"the peer {name!r}", reason)
+    for part, reason in found.left_out if found else ():
+        inputs.leave_out(part, reason)
     return found.trusted if found else ()
 
 
@@ -65,28 +65,33 @@ async def _callers(
         response = await query.next(
             methods.PEERING_TRUST_BUNDLES, request, allow_stale=query.value is None
         )
-    except (*WITHOUT_PEERING, errors.PermissionDeniedError) as error:
-        if query.value == _Callers():
-            is_denied = isinstance(error, errors.PermissionDeniedError)
-            await asyncio.sleep(RETRY_S_MAX if is_denied else fetch.UNKNOWN_KIND_S)
-        query.index = 0
-        return _Callers()
-    if not response.bundles:
-        return _Callers()
-    return await compute(partial(_evaluate, response.bundles, own_domains))
+    except WITHOUT_PEERING:
+        found, retry_s = _Callers(), fetch.UNKNOWN_KIND_S
+    except errors.PermissionDeniedError:
+        reason = (
+            f"the proxy's token may not read trust bundles, so give it service:write on {service}"
+        )
+        found, retry_s = _Callers(left_out=(("every peer", reason),)), RETRY_S_MAX
+    else:
+        if not response.bundles:
+            return _Callers()
+        return await compute(partial(_evaluate, response.bundles, own_domains))
+    if query.value == found:
+        await asyncio.sleep(retry_s)
+    query.index = 0
+    return found
 
 
 def _evaluate(bundles: list[TrustBundle], own_domains: Collection[str]) -> _Callers:
-    readable = (
-        replace(bundle, root_pems=readable_certificates(bundle.root_pems or ()))
-        for bundle in bundles
-    )
-    trusted = dict[str, PeerTrust]()
-    for bundle in trusted_bundles(readable, own_domains):
-        name, domain = go_lower(bundle.peer_name), bundle.trust_domain
-        roots = "".join(sorted(bundle.root_pems or ()))
-        if is_valid_sni(name) and name.replace("-", "").replace("_", "").isalnum():
+    trusted, left_out = list[PeerTrust](), list[tuple[str, str]]()
+    for bundle in sorted(bundles, key=attrgetter("create_index", "peer_name")):
+        name, roots = go_lower(bundle.peer_name), readable_certificates(bundle.root_pems or ())
+        part = f"the peer {name!r}"
+        if not (is_valid_sni(name) and name.replace("-", "").replace("_", "").isalnum()):
+            left_out.append((part, "its name is not valid in a server name, so peer again"))
+        elif problem := bundle_problem(replace(bundle, root_pems=roots), own_domains):
+            left_out.append((part, f"its trust bundle is refused, because {problem}"))
+        else:
             partition = bundle.exported_partition.lower()
-            trusted[name] = PeerTrust(name, domain, roots, partition)
-    refused = {go_lower(bundle.peer_name) for bundle in bundles} - trusted.keys()
-    return _Callers(tuple(trusted.values()), tuple(sorted(refused)))
+            trusted.append(PeerTrust(name, bundle.trust_domain, "".join(sorted(roots)), partition))
+    return _Callers(tuple(trusted), tuple(left_out))

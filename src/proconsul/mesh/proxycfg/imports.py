@@ -91,7 +91,7 @@ async def trust(query: ProxyQuery, peer: str, own_domains: tuple[str, ...]) -> C
             problem="no active peering has this name, see `peering list`", is_peered=False
         )
     roots = await compute(partial(readable_certificates, bundle.root_pems or ()))
-    if problem := bundle_problem(replace(bundle, root_pems=roots), own_domains, ()):
+    if problem := bundle_problem(replace(bundle, root_pems=roots), own_domains):
         return CalledPeer(problem=f"its trust bundle is refused, because {problem}")
     return CalledPeer(PeerTrust(peer, bundle.trust_domain, "".join(sorted(roots))))
 

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DEST
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.mesh.rules import by_cluster, grant_of, health_of
 from proconsul.domain.peering.imported_names import ImportedNames, imported_names
-from proconsul.domain.peering.trust import bundle_problem, trusted_bundles
+from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
 from proconsul.peering.tracker import Failure, StreamRecord
@@ -137,9 +137,7 @@ def read_trust(store: Store, peer: str) -> Trust:
     if bundle is None:
         return Trust()
     own = [own_domain] if own_domain else []
-    trusted = trusted_bundles(store.peerings.bundles().value, own)
-    is_trusted = any(row.peer_name == bundle.peer_name for row in trusted)
-    refusal = "" if is_trusted else bundle_problem(bundle, own, trusted)
+    refusal = bundle_problem(bundle, own)
     return Trust(bundle.trust_domain or "?", refusal, max(_expiries_s(bundle), default=0.0))
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain import errors
 from proconsul.domain.catalog.types import MESH_GATEWAY, ConnectProxyConfig, NodeService
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
+from proconsul.domain.mesh.intentions.types import ALLOW, IndexedIntentionMatches, Intention
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.requests import IndexedTrustBundles
 from proconsul.mesh.envoy import tls
@@ -33,6 +33,13 @@ pytestmark = pytest.mark.virtual_time
 DB = replace(sidecar("db"), proxy=ConnectProxyConfig(destination_service_name="db"))
 GATEWAY = NodeService(MESH_GATEWAY, id="gw", service="gw", port=1)
 ACME = p.TrustBundle("acme.consul", "acme", root_pems=[root("acme")])
+ALLOWS_ACME = Intention(
+    source_namespace="default",
+    source_name="web",
+    source_peer="acme",
+    destination_name="db",
+    action=ALLOW,
+)
 
 
 def server_names(resources: ResourceSet) -> set[str]:
@@ -105,7 +112,9 @@ async def test_a_sidecar_sends_no_query_for_peers_in_a_datacenter_without_any() 
         assert methods.PEERING_TRUST_BUNDLES not in dict(agent.servers.calls)
 
 
-async def test_a_sidecar_keeps_its_peers_in_an_outage_but_not_without_the_permission() -> None:
+async def test_a_sidecar_keeps_its_peers_in_an_outage_but_not_without_the_permission(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async with running_agent() as agent:
         agent.servers.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles(bundles=[ACME]))
         seen = agent.serve(DB)
@@ -117,6 +126,35 @@ async def test_a_sidecar_keeps_its_peers_in_an_outage_but_not_without_the_permis
             agent.servers.set(methods.PEERING_TRUST_BUNDLES, error)
             await settle()
             assert bool(server_names(seen[-1])) == is_kept
+            assert ("every peer is left out: the proxy's token" in caplog.text) != is_kept
+
+
+async def test_a_peer_that_copies_a_trust_domain_has_no_effect_on_the_roots_of_its_owner() -> None:
+    copy = replace(ACME, peer_name="evil", root_pems=[root("acme"), root("evil")], create_index=1)
+    rotated = replace(ACME, root_pems=[root("new")], create_index=2)
+    async with running_agent() as agent:
+        bundles = IndexedTrustBundles(bundles=[rotated, copy])
+        agent.servers.set(methods.PEERING_TRUST_BUNDLES, bundles)
+        seen = agent.serve(DB)
+        await until(lambda: bool(seen))
+    secret = Secret.FromString(seen[0].of_type(SECRET)["callers:acme"].body)
+    assert secret.validation_context.trusted_ca.inline_string == root("new")
+
+
+async def test_a_peer_that_changes_its_names_closes_no_connection_of_our_services() -> None:
+    api = replace(DB, proxy=replace(DB.proxy, config={"protocol": "http"}))
+    matches, chains = IndexedIntentionMatches(matches=[[ALLOWS_ACME]]), []
+    async with running_agent() as agent:
+        agent.servers.set(methods.INTENTION_MATCH, matches)
+        seen = agent.serve(api)
+        for bundle in (ACME, replace(ACME, trust_domain="new.consul", exported_partition="new")):
+            agent.servers.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles(bundles=[bundle]))
+            await settle()
+            (listener,) = seen[-1].of_type(LISTENER).values()
+            chains.append(Listener.FromString(listener.body).filter_chains)
+    changed = [chain.name for chain in chains[0] if chain not in chains[1]]
+    assert changed
+    assert all("acme" in name for name in changed)
 
 
 @pytest.mark.parametrize(
