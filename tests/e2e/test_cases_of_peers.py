@@ -291,7 +291,9 @@ def test_a_deletion_ends_open_connections_and_removes_all_imports(pair: Pair) ->
             assert held.sock.recv(1) == b""
         becomes(lambda: pair.east.peering()["State"], "TERMINATED")
         for side in (pair.east, pair.west):
-            becomes(partial(side.primary.get, "/v1/catalog/services", peer=side.peer), {})
+            becomes(partial(side.imported, "beacon"), [])
+            if side.home.software is Software.PROCONSUL:  # Consul ignores the peer here
+                becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
         pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
         for side in (pair.east, pair.west):
             becomes(partial(side.operator.get, "/v1/peerings"), [])

@@ -43,6 +43,7 @@ OF_CATALOGS = [
     for method in METHODS.values()
     if method.accepts_peer
     and method not in {methods.INTERNAL_EXPORTED_TO_PEER, methods.CATALOG_VIRTUAL_IP}
+    and method is not methods.CATALOG_SERVICE_LIST  # only the agents of Consul send it with a peer
 ]
 
 
@@ -69,6 +70,15 @@ async def test_a_peer_shadows_neither_our_rows_nor_those_of_another_peer(
         for owner, query in [(OURS, ""), (EAST, "peer=east"), (WEST, "peer=WEST")]:
             response = await client.server.send_request(f"/v1/{path}?{query}", "app")
             assert owners_in(response.body) == {owner}, path
+
+
+async def test_the_gateways_of_consul_get_the_names_of_a_peers_services(
+    client: PeeredClient,
+) -> None:
+    for peer, has_web in ((EAST, True), ("unknown", False)):
+        request = o.DCSpecificRequest(token="app", peer_name=peer)
+        response = await client.server.core.rpc(methods.CATALOG_SERVICE_LIST, request)
+        assert (c.ServiceName("web") in (response.services or ())) == has_web
 
 
 async def test_views_and_the_agent_cache_tell_peers_apart(client: PeeredClient) -> None:

@@ -70,7 +70,7 @@ def test_a_server_name_cannot_match_another_route_of_our_gateways(name: str) -> 
         (token(Later="a" * 100_000), "more than 131072 characters"),
         (token(CA="a"), "failed to decode token"),
         (token(CA=None), "peering needs TLS"),
-        (token(CA=["a"] * 17), "more than 16 CA certificates"),
+        (token(CA=["a"] * 65), "more than 64 CA certificates"),
         (token(ServerAddresses=[]), "server addresses value is empty"),
         (token(ServerAddresses=["a:1"] * 257), "at most 256 server addresses"),
         (token(ServerName=""), "server name value is empty"),

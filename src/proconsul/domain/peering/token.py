@@ -18,12 +18,12 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.peering.imported_names import domain_of_servers
+from proconsul.domain.peering.resources import ROOTS_MAX
 from proconsul.util import gobase64
 from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.goquote import go_quote
 
 TOKEN_CHARS_MAX = 128 << 10
-ROOTS_MAX = 16
 ADDRESSES_MAX = 256
 
 _PEER_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")

@@ -24,7 +24,7 @@ CATALOG_LIST_NODES = Method("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedN
 CATALOG_LIST_SERVICES = Method("Catalog.ListServices", o.DCSpecificRequest, c.IndexedServices,
     is_cacheable=True, accepts_peer=True)
 CATALOG_SERVICE_LIST = Method("Catalog.ServiceList", o.DCSpecificRequest, c.IndexedServiceList,
-    is_cacheable=True)
+    is_cacheable=True, accepts_peer=True)
 CATALOG_SERVICE_NODES = Method("Catalog.ServiceNodes", o.ServiceSpecificRequest, c.IndexedServiceNodes,
     is_cacheable=True, is_discovery=True, accepts_peer=True)
 CATALOG_NODE_SERVICES = Method("Catalog.NodeServices", o.NodeSpecificRequest, c.IndexedNodeServices,

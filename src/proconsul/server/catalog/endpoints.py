@@ -121,8 +121,8 @@ class Catalog:
         return await self._scanner.scan("ListServices", request, call, query)
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
+        catalog, call = catalog_for(self._context, request.peer_name, call)
         authorizer = call.authorizer
-        catalog = self._context.store.catalog
         query = select_rows(
             fetch=lambda acl: catalog.services(
                 readable=acl.reports or authorizer.service_read_any()
