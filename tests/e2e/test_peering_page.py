@@ -14,9 +14,16 @@ __all__ = ["packages"]
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
 
-API = """mkdir www && echo "hello from bank" > www/index.html
-(python3 -m http.server -b 127.0.0.1 -d www 8080 > api.log 2>&1 &)
+SERVE = "(python3 -m http.server -b 127.0.0.1 -d www 8080 > api.log 2>&1 & echo $! > api.pid)"
+API = f"""mkdir www && echo "hello from bank" > www/index.html
+{SERVE}
 proconsul services add api -port 8080"""
+REDIRECT = """proconsul config write - <<'EOF'
+Kind = "service-resolver"
+Name = "front"
+Redirect { Service = "api", Peer = "bank" }
+EOF
+proconsul services add web -port 3000 -upstream api.bank.peer:5000 -upstream front:5001"""
 
 
 def test_two_clusters_with_one_open_port_share_a_service(tmp_path: Path, packages: Path) -> None:
@@ -35,9 +42,16 @@ def test_two_clusters_with_one_open_port_share_a_service(tmp_path: Path, package
         add, call = steps["call"].splitlines()
         assert "web reaches api.bank.peer at 127.0.0.1:5000" in shop.types(add, SLOW_S)
         until_seen(shop, call, "^hello from bank$")
-        assert "if the intentions of bank allow it" in shop.tries("proconsul status", SLOW_S)[0]
+        shop.types(REDIRECT, SLOW_S)
+        until_seen(shop, "curl -s localhost:5001", "^hello from bank$")
+        shown, _ = shop.tries("proconsul status", SLOW_S)
+        assert shown.count("if the intentions of bank allow it") == 2, shown
         for machine, peer in ((bank, "shop"), (shop, "bank")):
             until_seen(machine, f"{steps['status']}echo status $?", f"{peer}.*status 0$")
+        bank.types("kill $(cat api.pid)")
+        until_seen(shop, "proconsul status", "no healthy instance is imported", SLOW_S)
+        bank.types(SERVE)
+        until_seen(shop, call, "^hello from bank$", SLOW_S)
         bank.types(steps["delete"])
         until_seen(shop, "proconsul peering list", "TERMINATED")
         until_seen(shop, f"{call} || echo refused", "^refused$")

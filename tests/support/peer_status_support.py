@@ -73,7 +73,13 @@ class Peered:
     def gateway(self, status: str = "passing") -> None:
         self.server.register("gateway", status, kind=catalog.MESH_GATEWAY)
 
-    def imports(self, name: str, gateway: str = "passing", address: str = "192.0.2.7") -> None:
+    def imports(
+        self,
+        name: str,
+        gateway: str = "passing",
+        address: str = "192.0.2.7",
+        instance: str = "passing",
+    ) -> None:
         """Imports a service, and with the status of a gateway also its mesh endpoint."""
         meta = catalog.PeerMeta(
             [f"{name}.default.default.us.external.{DOMAIN}"],
@@ -86,7 +92,7 @@ class Peered:
             proxy=catalog.ConnectProxyConfig(name),
             connect=catalog.ServiceConnect(peer_meta=meta),
         )
-        rows = [(catalog.NodeService(service=name), "passing"), (proxy, gateway)]
+        rows = [(catalog.NodeService(service=name), instance), (proxy, gateway)]
         for service, status in rows if gateway else rows[:1]:
             key = service.service
             request = registration(

@@ -28,6 +28,7 @@ from proconsul.domain.peering import requests as pr
 from proconsul.domain.peering import token as t
 from proconsul.domain.peering import types as p
 from proconsul.peering.addresses import advertised_addresses, through_gateways
+from proconsul.peering.status.report import listed
 from proconsul.peering.tracker import Cause, PeerError, StreamTracker
 from proconsul.pki.certificates import CertificateError, load_certificate
 from proconsul.rpc import methods
@@ -48,7 +49,6 @@ REPLACEMENT_S = 120.0
 """How long it waits if it has already used a token, since a failure would waste that token."""
 
 _REMEDIES = {
-    Cause.UNREACHABLE: "check that our servers or mesh gateways reach the addresses in the token",
     Cause.NO_LOCAL_GATEWAY: "start a mesh gateway in this datacenter",
     Cause.UNTRUSTED: "ask the peer for a new token, which has its present CA",
 }
@@ -187,9 +187,8 @@ class Management:
             self._context.replicas.check_command(
                 MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering)
             )
-            needs_route = through_gateways(self._store).value and (
-                known is None or _with_route(known, peering) != known
-            )
+            by_gateways = through_gateways(self._store).value
+            needs_route = by_gateways and (known is None or _with_route(known, peering) != known)
             if needs_route:
                 # Our gateways learn the route from the row. An existing row keeps its roots meanwhile,
                 # so that the stream cannot send its secret to the token's author.
@@ -199,7 +198,7 @@ class Management:
             except PeerError as error:
                 if needs_route:
                     await self._undo(peering, known)  # noqa: ASYNC120 - only a stopping server cancels it
-                raise _explained(error) from None
+                raise _explained(error, peering, by_gateways=by_gateways) from None
             if known and known.peer_server_name != peering.peer_server_name:
                 # The name passes to another cluster, so the former one's roots and services must go.
                 await self._remove(known, REPLACEMENT_S)
@@ -290,7 +289,7 @@ def _with_route(peering: p.Peering, source: p.Peering) -> p.Peering:
     )
 
 
-def _explained(error: PeerError) -> DomainError:
+def _explained(error: PeerError, peering: p.Peering, *, by_gateways: bool) -> DomainError:
     """The peer's message is quoted, so that callers cannot take it for an error of ours."""
     if error.cause in {Cause.TOKEN_REFUSED, Cause.UNKNOWN_PEERING}:
         return PeeringTokenRefusedError(
@@ -298,6 +297,13 @@ def _explained(error: PeerError) -> DomainError:
             "replaced it, or the peer has deleted its peering"
         )
     remedy = _REMEDIES.get(error.cause, "try again, or look at the peer's servers")
+    if error.cause is Cause.UNREACHABLE:
+        remedy = (
+            f"check that our {'mesh gateways' if by_gateways else 'servers'} reach the addresses in"
+            f" the token ({listed([quote(address) for address in peering.addresses])}). If only"
+            " gateways may connect, both sides need PeerThroughMeshGateways before the token is"
+            " generated, and the peer's gateways must reach port 8503 of its servers"
+        )
     return DomainError(f"failed to exchange peering secret: {quote(str(error))}: {remedy}")
 
 

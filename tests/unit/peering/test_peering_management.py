@@ -161,7 +161,9 @@ async def test_a_failed_attempt_leaves_no_peering(site: Site, through_gateways: 
     if through_gateways:
         await site.use_gateways()
     site.failure = PeerError(Cause.UNREACHABLE, "connection refused")
-    assert "reach the addresses in the token" in await site.establish()
+    error, dialer = await site.establish(), "mesh gateways" if through_gateways else "servers"
+    assert f"our {dialer} reach the addresses in the token" in error
+    assert all(address in error for address in TOKEN.server_addresses or ())
     (early,) = site.stored_during_exchange
     assert (early and early.addresses) == (TOKEN.server_addresses if through_gateways else None)
     assert site.row() is None

@@ -223,15 +223,19 @@ class Inspection:
             f"{source} -> {upstream.label}",
             f"{LOOPBACK}:{upstream.port}",
         )
+        chain: Any = {"Targets": {name: {"Service": name, "Peer": upstream.peer}}}
+        if not upstream.peer:  # no config entry of ours applies otherwise
+            query = {"compile-dc": upstream.datacenter}
+            chain = self._get(f"/v1/discovery-chain/{name}", query)["Chain"]
+        healthy = filter(self._has_instances, chain["Targets"].values())
+        peers = {target.get("Peer") or "" for target in healthy}
+        if peers and "" not in peers:  # our own intentions do not apply
+            deciding = " and ".join(sorted(peers))
+            return Finding(subject, f"{address}, if the intentions of {deciding} allow it")
         if upstream.peer:
-            if self._has_instances({"Service": name, "Peer": upstream.peer}):
-                return Finding(subject, f"{address}, if the intentions of {upstream.peer} allow it")
             remedy = f"run `proconsul mesh why -peer {upstream.peer} {source} {name}`"
             return Finding(subject, f"{address}, but no healthy instance is imported", remedy)
-        chain = self._get(f"/v1/discovery-chain/{name}", {"compile-dc": upstream.datacenter})[
-            "Chain"
-        ]
-        if not any(map(self._has_instances, chain["Targets"].values())):
+        if not peers:
             return Finding(
                 subject,
                 f"{address}, but no healthy instance is known",
@@ -250,11 +254,14 @@ class Inspection:
         return Finding(subject, f"{address}, but its calls are denied", remedy)
 
     def _has_instances(self, target: Any) -> bool:
-        place = {"peer": target["Peer"]} if target.get("Peer") else {"dc": target["Datacenter"]}
+        """The mesh endpoints of a peer's service are its gateways, so its instances have to pass too."""
+        name, peer = target["Service"], target.get("Peer")
+        place = {"peer": peer} if peer else {"dc": target["Datacenter"]}
+        passing, instances = {**place, "passing": ""}, f"/v1/health/service/{name}"
         with suppress(ApiError):
-            return bool(
-                self._get(f"/v1/health/connect/{target['Service']}", {**place, "passing": ""})
-            )
+            if peer and self._get(instances, place) and not self._get(instances, passing):
+                return False
+            return bool(self._get(f"/v1/health/connect/{name}", passing))
         return False
 
     def _other_services(self) -> Iterator[Finding]:

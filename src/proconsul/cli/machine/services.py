@@ -155,7 +155,10 @@ def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
         )
     for row in (row for row in wanted.upstreams if row.datacenter):
         if row.datacenter not in machine.agent(AgentTokenKind.DNS).get("/v1/catalog/datacenters"):
-            out(f"==> Warning: there is no datacenter {row.datacenter} yet")
+            out(
+                f"==> Warning: there is no datacenter {row.datacenter} yet."
+                f" For a peer, write {row.label}.peer"
+            )
     others = machine.agent(AgentTokenKind.DNS).get("/v1/agent/services")
     own = [others.pop(service_id, None) for service_id in (name, name + SIDECAR_SUFFIX)]
     if any(own) and not (old or sidecar.token_path(machine, name).exists()):

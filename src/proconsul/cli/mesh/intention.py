@@ -10,6 +10,7 @@ from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
+from proconsul.domain.peering.report_names import split_imported_name
 
 _PATH = "/v1/connect/intentions"
 
@@ -114,6 +115,8 @@ def create(parsed: Parsed) -> None:
 def _from_args(parsed: Parsed) -> dict[str, Any]:
     if len(parsed.args) != 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
+    action = "deny" if parsed["deny"] else "allow"
+    _refuse_peer(parsed.args[0], parsed.args[1], action)
     source_namespace, source = _target(parsed.args[0], "source")
     namespace, name = _target(parsed.args[1], "destination")
     return {
@@ -122,9 +125,24 @@ def _from_args(parsed: Parsed) -> dict[str, Any]:
         "DestinationNS": namespace,
         "DestinationName": name,
         "SourceType": "consul",
-        "Action": "deny" if parsed["deny"] else "allow",
+        "Action": action,
         "Meta": pairs(parsed["meta"], "meta") or None,
     }
+
+
+def _refuse_peer(source: str, destination: str, action: str) -> None:
+    """The API for single intentions takes no peer, and would store `web.shop.peer` as a name of ours."""
+    name, peer = split_imported_name(source)
+    if source.startswith("peer:"):
+        peer, _, name = source.removeprefix("peer:").partition("/")
+    if peer:
+        element = json.dumps({"Name": name, "Peer": peer, "Action": action})
+        raise CommandError(
+            f"Error: This command cannot name a peer. Add {element} to the Sources of the"
+            f" service-intentions entry {destination}, with `proconsul config write`."
+        )
+    if peer := split_imported_name(destination)[1]:
+        raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
 
 
 def _from_files(paths: list[str]) -> list[dict[str, Any]]:

@@ -117,7 +117,9 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         yield _Branch((*first, found.unknown_hop(hop, f'service:read on "{name}"')))
         return
     chain = found.response.chain
-    for share, resolver in _shares(chain):
+    for share, shared in _shares(chain):
+        # Our gateways never fail over the calls of peers.
+        resolver = replace(shared, failover=None) if facts.call.source_peer else shared
         targets = [chain.targets[key] for key in failover_order(resolver)]
         order = ", or else to ".join(map(_name, targets[:PATHS_MAX]))
         reason = f"It sends {share} to {order}.{_ranking(chain, resolver)}"

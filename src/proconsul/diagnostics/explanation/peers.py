@@ -67,8 +67,10 @@ def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
     is_local = target.mesh_gateway.mode == "local"
     imported, gateways = _imported_hop(facts, target.service, peer, row)
     hops = [peering, *([own_gateways_hop(facts)] if is_local else []), imported]
-    is_stopped = any(hop.verdict is Verdict.FAILS for hop in hops)
-    if facts.can_measure and facts.home == facts.call.datacenter and gateways and not is_stopped:
+    if not gateways or any(hop.verdict is Verdict.FAILS for hop in hops):
+        return hops
+    hops += _unhealthy_hop(facts, target.service, peer)
+    if facts.can_measure and facts.home == facts.call.datacenter:
         hops += _handshake_hop(facts, peer, gateways, is_local=is_local)
     return hops
 
@@ -139,6 +141,16 @@ def _imported_hop(
             hop = _stopped(replace(hop, hop="export"), diagnosis.not_imported(peer, [service]))
         hop = facts.absent(hop, hop.cause, hop.reason, hop.remedy)
     return replace(hop, datacenter=peer_label(peer)), healthy
+
+
+def _unhealthy_hop(facts: Facts, service: str, peer: str) -> Iterator[Hop]:
+    """The peer's gateways are healthy without any instance. It may also route the name to another service."""
+    found = facts.instances(service, facts.call.datacenter, connect=False, peer=peer).response
+    rows = (found and found.nodes) or ()
+    hop, healthy = count_healthy(Hop("destination", peer_label(peer)), rows, "instances")
+    if rows and not healthy:
+        reason = f"{peer} reports no healthy instance of {service}."
+        yield hop.unknown("unhealthy", reason, f"Ask the operator of {peer} to repair {service}.")
 
 
 def _export_hop(facts: Facts, row: PeerRow) -> Hop:

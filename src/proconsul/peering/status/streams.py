@@ -115,7 +115,7 @@ def _unreachable(
         allow_tcp(here, source, addresses)
         + then
         + of_gateway
-        + provided("the peer's gateways or servers are down", remedies.ask_peer(peer))
+        + provided("the fault is behind these addresses", remedies.ask_peer(peer))
         + provided("the peer has other addresses now", renew),
     )
 
@@ -138,7 +138,8 @@ def _of_acceptor(
     if connection.has_token:
         use = remedies.at_peer(peer, remedies.establish("", OUR_NAME))
         return Finding.TOKEN_UNUSED.problem(
-            "the token has not been used yet", use + provided("the token is lost", renew)
+            "the token has not been used yet",
+            use + _open_our_port(local) + provided("the token is lost", renew),
         )
     if failure and failure.cause is Cause.PROTOCOL:
         return _broken(peer, failure)
@@ -149,8 +150,23 @@ def _of_acceptor(
     lost = f"the peer has lost the peering, or dials none of {listed(local.addresses)}"
     return Finding.NOT_DIALED.problem(
         "the peer does not connect, and only the peer knows why",
-        remedies.ask_peer(peer) + provided(lost, renew),
+        remedies.ask_peer(peer) + _open_our_port(local) + provided(lost, renew),
     )
+
+
+def _open_our_port(local: LocalSide) -> Remedy:
+    """The dialer cannot tell a firewall behind our gateways from one in front of them."""
+    here = local.datacenter
+    if local.through_gateways:
+        remedy = allow_tcp(here, "the peer", listed(local.addresses)) + allow_tcp(
+            here, f"the mesh gateways of {here}", "port 8503 (ports.grpc_tls) of its servers"
+        )
+    else:
+        remedy = investigate(
+            f"let it reach port 8503 (ports.grpc_tls) of the servers of {here}, or set"
+            " PeerThroughMeshGateways on both sides and use a new token"
+        )
+    return provided("the peer cannot connect", remedy)
 
 
 def _without_gateway(local: LocalSide, then: Remedy) -> PeerProblem | None:

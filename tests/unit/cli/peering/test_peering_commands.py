@@ -33,6 +33,22 @@ def test_a_token_is_read_from_a_file_and_sent_to_the_chosen_datacenter(
     assert json.loads(body) == {"PeerName": "acme", "PeeringToken": "abc", "Meta": {"a": "b"}}
 
 
+@pytest.mark.parametrize(
+    ("names", "advice"),
+    [
+        ("peer:acme/web api", '{"Name": "web", "Peer": "acme", "Action": "deny"}'),
+        ("web.acme.peer api", '{"Name": "web", "Peer": "acme", "Action": "deny"}'),
+        ("web api.acme.peer", "Only the intentions of acme decide"),
+    ],
+)
+def test_an_intention_is_not_created_under_the_name_that_reports_give_a_peers_service(
+    agent: Agent, capsys: Output, names: str, advice: str
+) -> None:
+    assert main(["intention", "create", "-deny", *names.split()]) == 1
+    assert advice in capsys.readouterr().err
+    assert not agent.requests
+
+
 def test_an_export_keeps_the_other_consumers_and_detects_a_concurrent_change(
     agent: Agent, capsys: Output
 ) -> None:

@@ -141,6 +141,21 @@ def test_a_call_from_a_peer_needs_an_export_our_gateway_and_an_intention_with_pe
     assert mesh.why(source_peer="acme").source == "web.acme.peer"
 
 
+def test_a_call_from_a_peer_does_not_fail_over(mesh: Mesh) -> None:
+    mesh.server.configure("service-resolver", "api", Failover={"*": {"Service": "spare"}})
+    mesh.export("api")
+    mesh.gateway()
+    mesh.intend("*", ("web", "acme", "allow"))
+    mesh.server.sidecar("spare")
+    mesh.server.sidecar("api", status="critical")
+    assert mesh.outcome(source_peer="acme") == "fails at destination: unhealthy"
+
+
+def test_healthy_gateways_do_not_hide_the_failing_instances_of_a_peer(mesh: Mesh) -> None:
+    mesh.imports("api", instance="critical")
+    assert mesh.outcome() == "unknown at destination: unhealthy"
+
+
 def test_the_intentions_for_a_peer_are_evaluated_as_by_its_proxies(mesh: Mesh) -> None:
     mesh.export("api")
     mesh.gateway()

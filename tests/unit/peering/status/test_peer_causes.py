@@ -99,6 +99,15 @@ def test_a_stream_through_gateways_needs_one_of_ours(role: str, cause: str) -> N
     assert side.causes() == f"fails {cause}"
 
 
+@pytest.mark.parametrize("role", ["inviter", "acceptor"])
+def test_an_acceptor_without_a_stream_names_the_port_of_its_servers(role: str) -> None:
+    side = Peered(role=role)
+    side.server.configure("mesh", "mesh", Peering={"PeerThroughMeshGateways": True})
+    side.gateway()
+    side.fail(Cause.UNREACHABLE)
+    assert "allow TCP from the mesh gateways of dc1 to port 8503" in side.remedy()
+
+
 def test_a_peering_that_has_ended_has_no_other_problem() -> None:
     side = Peered()
     side.server.sidecar("web", to_api(destination_peer="acme"))
