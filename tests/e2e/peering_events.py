@@ -77,6 +77,7 @@ class Calls:
                 ended = time.monotonic()
                 self.work()
                 print(f"[measured] {event}: all works {time.monotonic() - ended:.1f} s later")
+                time.sleep(2)  # Envoys may follow later, and the final state gets calls too
             finally:
                 stop.set()
                 print(f"[measured] {event}: {len(failed)} of {next(counter)} calls failed")

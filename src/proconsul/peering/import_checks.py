@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import ssl
 from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
 
@@ -26,10 +25,12 @@ from proconsul.domain.peering.protobuf import from_message
 from proconsul.domain.peering.service_names import claimed_domain
 from proconsul.domain.peering.token import ADDRESSES_MAX
 from proconsul.domain.peering.types import TrustBundle
+from proconsul.net import trust
 from proconsul.pki import certificates as pki
 from proconsul.proto import peering_pb2
 from proconsul.proto.peer_resources_pb2 import Instance, Names
 from proconsul.util.address import host_port, is_ip, parse_host_port
+from proconsul.util.errors import ConfigError
 from proconsul.util.gocase import go_lower
 
 M = TypeVar("M", bound=Message)
@@ -206,10 +207,10 @@ def _canonical_root(pem: str) -> str:
             pki.public_key_of(certificate)  # OpenSSL takes seconds to load some other keys
             is_authority = pki.is_authority(certificate) and certificate.version is Version.v3
             require(is_authority, "a root is not the certificate of a CA")
-        encoded = "".join(map(pki.pem_of, chain))
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=encoded)
-    except (pki.CertificateError, ssl.SSLError) as error:
+        encoded = list(map(pki.pem_of, chain))
+        trust.client_context(encoded)
+    except (pki.CertificateError, ConfigError) as error:
         raise DomainError(
             "a root is not a well-formed certificate with an EC or RSA key"
         ) from error
-    return encoded
+    return "".join(encoded)

@@ -100,7 +100,7 @@ def agent() -> FakeAgent:
             dump=[info, c.NodeInfo(node="n2"), info], **META
         ),
         methods.INTERNAL_NODE_INFO: c.IndexedNodeDump(dump=[info], **META),
-        methods.INTERNAL_SERVICE_DUMP: c.IndexedCheckServiceNodes(
+        methods.INTERNAL_SERVICE_DUMP: c.ServiceDump(
             nodes=[
                 replace(instance, service=replace(instance.service, service=named(n)))
                 for n, instance in enumerate(instances)
