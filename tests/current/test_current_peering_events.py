@@ -35,12 +35,11 @@ def test_a_peering_survives_the_migration_there_and_back(worlds: Worlds, role: s
             with calls.during(f"{name}: a dead leader"), dead_leader(side):
                 calls.work()
             old_root = active_root(side)
-            # Consul's proxies drop calls while they change their own certificates or roots.
-            with calls.during(f"{name}: a CA rotation", may_fail=True):
+            with calls.during(f"{name}: a CA rotation"):
                 rotate_ca(side)
                 new_root_is_used(side, other, old_root)
             # The new gateway's agent is Consul on both sides, so it also starts beside our servers.
-            with calls.during(f"{name}: a new gateway", may_fail=True):
+            with calls.during(f"{name}: a new gateway"):
                 replace_gateway(side, other)
         _migrate(calls, migrating, CURRENT)
         assert (migrating.peering()["ID"], peer.peering()["ID"]) == before

@@ -6,10 +6,9 @@ Consul runs them without ACLs, and mostly with routes between the clusters. Here
 
 from __future__ import annotations
 
-import http.client
 import json
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
@@ -276,26 +275,35 @@ def test_only_exported_services_are_found_and_only_under_the_peers_name(either: 
     assert [row["Service"]["PeerName"] for row in found["Nodes"]] == [here.peer]
 
 
-def test_a_deletion_ends_open_connections_and_removes_all_imports(pair: Pair) -> None:
-    for case in _case(pair.east, pair.west):
-        case.serve_there(case.s2)
-        case.export(case.s2)
-        caller = case.caller(case.here.upstream(case.s2))
-        caller.reaches(case.s2, f"remote-{case.s2}")
-        with closing(http.client.HTTPConnection("held")) as held:
-            held.sock = case.local.connect(caller.upstream_ports[case.s2])
-            held.request("GET", "/")
-            assert held.getresponse().read()
-            case.there.operator.delete(f"/v1/peering/{case.there.peer}")
-            held.sock.settimeout(60)
-            assert held.sock.recv(1) == b""
-        becomes(lambda: pair.east.peering()["State"], "TERMINATED")
-        for side in (pair.east, pair.west):
-            becomes(partial(side.imported, "beacon"), [])
-            if side.home.software is Software.PROCONSUL:  # Consul ignores the peer here
-                becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
-        pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
-        for side in (pair.east, pair.west):
-            becomes(partial(side.operator.get, "/v1/peerings"), [])
-        pair.establish()
-        caller.reaches(case.s2, f"remote-{case.s2}")
+def test_a_deletion_ends_open_connections_and_removes_all_imports(
+    pair: Pair, case: PeerCase
+) -> None:
+    remote = f"remote-{case.s2}"
+    case.serve_there(case.s2, case.s1, case.local.gateway_name)
+    case.export(case.s2)
+    case.redirect()
+    caller = case.caller(case.here.upstream(case.s2))
+    clients = [caller.upstreams[case.s2]]
+    if case.here.home.software is Software.PROCONSUL:  # Consul opens no listener for this chain
+        clients += case.ingress("tcp", case.virtual)
+    with ExitStack() as stack:
+        held = []
+        for client in clients:
+            assert_served_by(client, remote)
+            held.append(stack.enter_context(client.connect(60)))
+            held[-1].sendall(b"GET / HTTP/1.1\r\n\r\n")
+            assert remote.encode() in held[-1].recv(4096)
+        case.there.operator.delete(f"/v1/peering/{case.there.peer}")
+        for connection in held:
+            with suppress(ConnectionResetError):
+                assert connection.recv(1) == b""
+    becomes(lambda: pair.east.peering()["State"], "TERMINATED")
+    for side in (pair.east, pair.west):
+        becomes(partial(side.imported, "beacon"), [])
+        if side.home.software is Software.PROCONSUL:  # Consul ignores the peer here
+            becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
+    pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
+    for side in (pair.east, pair.west):
+        becomes(partial(side.operator.get, "/v1/peerings"), [])
+    pair.establish()
+    caller.reaches(case.s2, remote)

@@ -41,7 +41,7 @@ class Api:
     """The HTTP API of one agent."""
 
     def __init__(self, connect: SocketFactory, timeout_s: float = 10.0, token: str = "") -> None:
-        self._connect, self._timeout_s = connect, timeout_s
+        self.connect, self._timeout_s = connect, timeout_s
         self._headers = {"X-Consul-Token": token} if token else {}
 
     def request(
@@ -53,7 +53,7 @@ class Api:
         headers: Mapping[str, str] | None = None,
     ) -> tuple[int, dict[str, str], bytes]:
         """Returns status, headers and body. Raises OSError if there is no response."""
-        connection = _Connection(self._connect, timeout_s or self._timeout_s)
+        connection = _Connection(self.connect, timeout_s or self._timeout_s)
         try:
             connection.request(method, path, body, {**self._headers, **(headers or {})})
             response = connection.getresponse()
