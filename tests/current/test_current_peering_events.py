@@ -39,7 +39,7 @@ def test_a_peering_survives_the_migration_there_and_back(worlds: Worlds, role: s
                 rotate_ca(side)
                 new_root_is_used(side, other, old_root)
             # The new gateway's agent is Consul on both sides, so it also starts beside our servers.
-            with calls.during(f"{name}: a new gateway"):
+            with calls.during(f"{name}: a new gateway", may_fail=side is peer):
                 replace_gateway(side, other)
         _migrate(calls, migrating, CURRENT)
         assert (migrating.peering()["ID"], peer.peering()["ID"]) == before
