@@ -11,10 +11,10 @@ from tests.interop.agent_support import current
 from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects them
     base,
     follower,
+    histories_of_peerings_and_exports_have_the_same_effect,
     pytestmark,
     test_both_programs_take_the_same_letters_for_equal,
     test_every_value_in_every_field_has_the_same_effect,
-    test_histories_of_peerings_and_exports_have_the_same_effect,
     test_no_request_harms_a_mixed_quorum,
     test_random_histories_have_the_same_effect,
     test_spellings_of_names_have_the_same_effect,
@@ -24,3 +24,6 @@ from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects 
 @pytest.fixture(scope="module")
 def consul() -> tuple[str, ...]:
     return current()
+
+
+test_histories_of_peerings_and_exports = histories_of_peerings_and_exports_have_the_same_effect

@@ -188,7 +188,7 @@ async def test_proxies_get_trust_bundles_by_grpc_on_one_connection(
         DirectDialer(None, "consul"),
     )
     dialer.dial = dial = AsyncMock(wraps=dialer.dial)  # type: ignore[method-assign]
-    async with aclosing(ConnectionPool(dialer, metrics, peers_by_grpc=lambda _: True)) as pool:
+    async with aclosing(ConnectionPool(dialer, metrics, consul_version=lambda _: "1.16.4")) as pool:
 
         async def read(method: Method, **fields: Any) -> Any:
             body, deadline = (

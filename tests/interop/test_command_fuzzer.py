@@ -295,11 +295,10 @@ def test_random_histories_have_the_same_effect(
     _summarize(capsys)
 
 
-def test_histories_of_peerings_and_exports_have_the_same_effect(
+def histories_of_peerings_and_exports_have_the_same_effect(
     follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    if not follower.is_current:
-        pytest.skip("Consul 1.8 has no peering")
+    """Only `tests/current` runs this, because Consul 1.8 has no peering."""
     samples = [fields_of(sample, is_current=True) for sample in PEERING_SAMPLES]
     for rng in _seeds(100):
         commands = []

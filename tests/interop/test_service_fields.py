@@ -28,8 +28,8 @@ CONSTRAINED = {
     "type": "file",
 }  # fmt: skip
 """Values for the fields that validation restricts."""
-EXCLUSIVE = {"local_bind_socket_path", "local_bind_socket_mode", "json_format"}
-"""These cannot be set together with `local_bind_port` and `text_format`."""
+EXCLUSIVE = {"local_bind_socket_path", "local_bind_socket_mode", "json_format", "destination_peer"}
+"""These cannot be set together with `local_bind_port`, `text_format` and `datacenter`."""
 FIELDS = [
     field for field in untagged(NodeService, Tag.NO_CONFIG) if field.name not in ("id", "connect")
 ]

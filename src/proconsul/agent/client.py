@@ -92,7 +92,7 @@ class ClientCore:
         self.router.add_area(AREA_LAN)
         dialer = DirectDialer(self.tls, identity.domain, config.addresses.rpc_bind[0])
         self.pool = ConnectionPool(
-            dialer, metrics, batches=True, peers_by_grpc=self.router.peers_by_grpc
+            dialer, metrics, batches=True, consul_version=self.router.consul_version
         )
         self._snapshots = SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")

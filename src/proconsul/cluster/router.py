@@ -15,7 +15,6 @@ from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import has_peering_service
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
 from proconsul.domain.requirements import requirements
@@ -227,10 +226,10 @@ class Router:
                 return server
         return None
 
-    def peers_by_grpc(self, to: Destination) -> bool:
-        """Returns True if the server runs a version of Consul that has cluster peering."""
+    def consul_version(self, to: Destination) -> str:
+        """Returns the version of a server of Consul, and "" for one of ours or an unknown one."""
         server = self.server_at(to.datacenter, to.address)
-        return server is not None and not server.is_proconsul and has_peering_service(server.build)
+        return "" if server is None or server.is_proconsul else server.build
 
     def has_datacenter(self, datacenter: str) -> bool:
         """Returns True if any server of the datacenter is known."""

@@ -239,6 +239,6 @@ async def _throttled() -> AsyncIterator[None]:
     try:
         yield
     except DomainError:
-        await asyncio.sleep(clock() - began)
+        await asyncio.sleep(clock() - began)  # noqa: ASYNC120 - a cancelled stream sends no NACK
         raise
     await asyncio.sleep(clock() - began)

@@ -70,7 +70,7 @@ class ServerNetwork:
             batches=True,
             on_reconnected=tunnel.reconnected if tunnel else None,
             is_remote=lambda to: to.datacenter != context.datacenter,
-            peers_by_grpc=router.peers_by_grpc,
+            consul_version=router.consul_version,
         )
         self.gossip = ServerGossip(
             context,

@@ -40,6 +40,7 @@ _LATER_WORDS = (
     (r"ACL system must be bootstrapped [a-z ]+: ", ""),
     (r"token does not exist: (?=ACL not found)", ""),
     (r',\s*("consul-version": ?"[^"]*"|consul-version=[\d.]+|"ResultsFilteredByACLs": ?true)', ""),
+    (r'"grpc_tls_port": ?"\d+",\s*', ""),
     (r"(?<=Only )lowercase ", ""),
     (r"(?<=Matched )L4 ", ""),
     (r"(?<=^Consul Agent): UI disabled.*", ""),

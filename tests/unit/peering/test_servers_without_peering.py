@@ -9,6 +9,7 @@ import pytest
 
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.releases import has_peering_service
 from proconsul.domain.error_decoder import remote_error
 from tests.support.http_requests import make, send_request
 
@@ -30,7 +31,7 @@ def test_only_consul_since_1_14_is_called_by_grpc(
     )
     router = Router("dc1", Random(0))
     router.add_area(AREA_LAN, [server])
-    assert router.peers_by_grpc(server.destination) == by_grpc
+    assert has_peering_service(router.consul_version(server.destination)) == by_grpc
 
 
 @pytest.mark.parametrize(

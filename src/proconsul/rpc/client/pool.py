@@ -13,6 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias, cast
 
+from proconsul.compat.releases import has_peering_service
+from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.net.stream import PeerInfo, Refusal
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
@@ -22,7 +24,7 @@ from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
 from proconsul.rpc.etag import TaggedRead
-from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, policy_of
+from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, PEERING_METHODS, policy_of
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
@@ -74,13 +76,13 @@ class ConnectionPool:
         batches: bool = False,
         on_reconnected: Callable[[Destination], None] | None = None,
         is_remote: Callable[[Destination], bool] = lambda _: False,
-        peers_by_grpc: Callable[[Destination], bool] = lambda _: False,
+        consul_version: Callable[[Destination], str] = lambda _: "",
     ) -> None:
         """`on_reconnected` is called after a server whose connection broke has been dialled again.
 
         `is_remote` selects the servers behind a WAN. Their connections have growing receive windows, and
         are replaced if they fall silent. With `batches`, a connection offers batches at its second use.
-        `peers_by_grpc` selects the servers of Consul that have the methods `Peering.*`, but only by gRPC.
+        `consul_version` is "" for our servers. Consul has the methods `Peering.*` only by gRPC, if at all.
         """
         self._is_remote, self._batches = is_remote, batches
         self._windows = ByteBudget[object](WINDOWS_BYTES_MAX)
@@ -94,7 +96,7 @@ class ConnectionPool:
         self._scope = TaskScope("rpc-pool")
         self._reaper: asyncio.Task[None] | None = None
         self._closed = False
-        self._peers_by_grpc = peers_by_grpc
+        self._consul_version = consul_version
         self._consul_servers: ConsulServers | None = None
 
     def __len__(self) -> int:
@@ -110,8 +112,11 @@ class ConnectionPool:
         if len(body) > (size_max := policy_of(method).request_bytes_max):  # servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
         try:
-            if method.startswith("Peering.") and self._peers_by_grpc(to):
-                return await (await self._by_grpc()).rpc(to, method, body, deadline)
+            if method in PEERING_METHODS and (version := self._consul_version(to)):
+                if not has_peering_service(version):  # it would log each call as an error
+                    raise remote_error(str(UnknownMethodError(f"method {method}")))
+                if method.startswith("Peering."):
+                    return await (await self._by_grpc()).rpc(to, method, body, deadline)
             connection = self._connections.get((to, 0))
             if connection is not None and connection.usable and connection.calls < CALLS_MAX:
                 if connection.batch is None or connection.batch.closed:

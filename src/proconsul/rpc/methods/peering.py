@@ -36,3 +36,6 @@ INTERNAL_PEERING_STATUS = Method("Internal.PeeringStatus", o.DCSpecificRequest, 
     Routing.DATACENTER, is_synchronous=False)
 INTERNAL_PEER_STREAMS = Method("Internal.PeerStreams", InspectRequest, ServerReport, Routing.HERE,
     access=Access.SERVERS, is_rate_limited=False)
+
+PEERING_METHODS = frozenset(value.name for value in globals().values() if isinstance(value, Method))
+"""The names of all methods above."""
