@@ -207,6 +207,7 @@ def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     new.power_on()
     federation.until(lambda: app.try_run("kv put later yes"), 45)
     assert old.running
+    federation.until(new.is_ready, 5)  # it serves RPC a moment before it opens its HTTP port
     assert new.run("kv get later") == "yes\n"
     old.stop("agent", "gateway")
     until_whole(federation)
