@@ -21,6 +21,8 @@ class Step(NamedTuple):
     body: Any = None
     save: dict[str, str] | None = None
     token: str | None = None
+    awaits: str = ""
+    """The request is repeated until its response has this text."""
 
 
 def get(*targets: str, token: str | None = None) -> list[Step]:
@@ -245,6 +247,8 @@ AGENT = [
     put("agent/check/update/service:mine1", {"Status": "warning", "Output": "o"}), put("agent/check/update/service:mine1", {"Status": "x"}),
     put("agent/check/register", {"Name": "disk", "TTL": "600s", "Notes": "n"}), put("agent/check/register", {"Name": "x", "ServiceID": "nothing", "TTL": "1s"}),
     put("agent/check/register", {"Name": "alias", "AliasService": "mine1"}), put("agent/check/register", {"Name": "x", "Args": ["true"], "Interval": "1s"}),
+    # Consul starts an alias check before it stores it, and so may lose the first result. A change gives it another.
+    put("agent/check/fail/service:mine1"), put("agent/check/update/service:mine1", {"Status": "warning", "Output": "o"}), Step("GET", "/v1/agent/checks?filter=CheckID==alias", awaits="<Output>"),
     *get("agent/services", 'agent/services?filter=Service=="mine"', "agent/services?filter=bad==", "agent/service/mine1", "agent/service/nothing",
          "agent/checks?filter=CheckID==disk", "agent/health/service/id/mine1", "agent/health/service/name/mine", "agent/health/service/name/mine?format=text",
          "agent/health/service/id/nothing", "agent/members?segment=x"),

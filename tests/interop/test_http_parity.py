@@ -196,6 +196,10 @@ class Side:
         return re.sub(r"\d{4}-\d\d-\d\dT[0-9:.]+(Z|[+-]\d\d:\d\d)", "<time>", text)
 
 
+def _shows(side: Side, step: Step) -> bool:
+    return step.awaits in str(side.request(step))
+
+
 def _synced(side: Side) -> bool:
     """Its leader brought the check into the catalog, the agent itself the addresses."""
     node = str(side.request(Step("GET", "/v1/internal/ui/node/vm")))
@@ -238,6 +242,8 @@ def test_both_respond_alike(sides: tuple[Side, Side], group: str) -> None:
     ours, theirs = sides
     found: list[str] = []
     for step in GROUPS[group]:
+        for side in sides if step.awaits else ():
+            until(partial(_shows, side, step))
         mine, real = ours.request(step), theirs.request(step)
         body = (
             ""
