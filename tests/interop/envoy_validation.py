@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 from envoy.config.bootstrap.v3 import bootstrap_pb2
+from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import (
@@ -14,9 +15,11 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from google.protobuf import json_format
 
 from proconsul.mesh.envoy.clusters import socket_address
+from proconsul.mesh.envoy.listeners import tcp_filter
 from proconsul.mesh.envoy.resources import (
     CLUSTER,
     ENDPOINT,
+    FILTER,
     LISTENER,
     ROUTE,
     SECRET,
@@ -41,8 +44,8 @@ _AGENT = {
 def validation_errors(resources: ResourceSet, folder: Path) -> str:
     """Returns what Envoy finds wrong, or nothing.
 
-    Envoy is given all resources at its start. Endpoints and routes cannot stand by themselves there, so each
-    of them gets a cluster or a listener of its own.
+    Envoy is given all resources at its start. Endpoints, routes and filters cannot stand by themselves there,
+    so each of them gets a cluster or a listener of its own.
     """
     bootstrap = json_format.ParseDict(_AGENT, bootstrap_pb2.Bootstrap())
     static = bootstrap.static_resources
@@ -64,6 +67,11 @@ def validation_errors(resources: ResourceSet, folder: Path) -> str:
             name=f"routes of {resource.name}", address=socket_address("127.0.0.1", 0)
         )
         listener.filter_chains.add(filters=[network_filter])
+    for resource in resources.of_type(FILTER).values():
+        listener = static.listeners.add(name=resource.name, address=socket_address("127.0.0.1", 0))
+        settings = TypedExtensionConfig.FromString(resource.body).typed_config
+        tested = listener_components_pb2.Filter(name=resource.name, typed_config=settings)
+        listener.filter_chains.add(filters=[tested, tcp_filter("last", "agent", 1)])
     config = folder / "validated.pb"
     config.write_bytes(bootstrap.SerializeToString())
     argv = [envoy_binary(), "--mode", "validate", "-l", "error", "-c", str(config)]

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,7 +20,8 @@ from msgspec import structs
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import client_hello
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert
-from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, ServiceConfigResponse
+from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.mesh.virtual_ips import TAG, IndexedImplicitUpstreams
 from proconsul.mesh.envoy.resources import CLUSTER, ResourceSet
 from proconsul.mesh.proxycfg import imports
@@ -31,7 +33,7 @@ from tests.interop.envoy_validation import validation_errors
 from tests.interop.peer_callers_support import DOMAIN, HOST, Authority
 from tests.support import imports_support as support
 from tests.support.control_plane import ControlPlane
-from tests.support.imports_support import GATEWAY, LOCAL_DB, caller, imported, upstream
+from tests.support.imports_support import GATEWAY, LOCAL_DB, caller, entry, imported, upstream
 from tests.support.proxy_support import ENVIRONMENT, Agent, running_agent, sidecar_row
 
 pytestmark = pytest.mark.peer
@@ -59,21 +61,29 @@ class Machine:
 
     def __init__(self, agent: Agent, stack: AsyncExitStack, folder: Path) -> None:
         self.cluster, self._agent, self._stack, self._folder = with_ca(agent), agent, stack, folder
+        self.accepted = 0
+        """The number of connections that have reached one of the servers."""
         self._plane = ControlPlane(lambda proxy, token, *_: agent.source.watch(proxy, token))
+
+    def register(self, proxy: c.NodeService) -> None:
+        self._agent.state.add_service(proxy, "")
 
     async def run(self, *proxies: c.NodeService) -> None:
         await self._plane.start()
         self._stack.push_async_callback(self._plane.stop)
         for proxy in proxies:
-            self._agent.state.add_service(proxy, "")
+            self.register(proxy)
             envoy = running_envoy(proxy.id, self._plane.ports[0], self._folder, drains_quickly=True)
             await self._stack.enter_async_context(envoy)
 
-    async def listen(self, name: str, leaf: IssuedCert | None = None) -> int:
-        """Returns the port of a server that sends its name, and stays connected."""
+    async def listen(self, name: str, leaf: IssuedCert | None = None, after: bytes = b"") -> int:
+        """Returns the port of a server that sends its name once it has read `after`, and stays connected."""
 
         async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            with suppress(OSError):
+            self.accepted += 1
+            with suppress(OSError, EOFError):
+                if after:
+                    await reader.readuntil(after)
                 writer.write(f"{name}\n".encode())
                 await reader.read()
             writer.close()
@@ -133,11 +143,56 @@ async def test_a_peer_cannot_use_a_gateway_as_a_relay(tmp_path: Path) -> None:
         await machine.run(gateway)
         for name in (EAST_DB, EAST_SERVERS):
             await until("inside", lambda name=name: greeting(gateway.port, name))  # type: ignore[misc]
-            for spelling in (name, name.upper(), f"a.{name}"):
+            accepted = machine.accepted
+            for spelling in (name, name.upper(), f"a.{name}") * 10:
                 assert not await greeting(gateway.port, spelling, STRANGER)
+            assert await greeting(gateway.port, name) == "inside"
+            assert machine.accepted == accepted + 1
         assert (
             await greeting(gateway.port, f"server.dc1.peering.{DOMAIN}", STRANGER) == "our server"
         )
+
+
+async def test_a_change_of_the_permitted_callers_closes_no_connection(tmp_path: Path) -> None:
+    gateway = local_gateway(peering_source_cidrs=[HOST])
+    async with one_machine(tmp_path) as machine:
+        port = await machine.listen("east")
+        machine.cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, port))
+        await machine.run(gateway)
+        await until("east", lambda: greeting(gateway.port, EAST_DB))
+        opened = Client(*await asyncio.open_connection(HOST, gateway.port, local_addr=(HOST, 0)))
+        opened.writer.write(client_hello(EAST_DB))
+        assert await opened.reader.readline() == b"east\n"
+        proxy = c.ConnectProxyConfig(config={"peering_source_cidrs": [STRANGER]})
+        machine.register(structs.replace(gateway, proxy=proxy))
+        await until("east", lambda: greeting(gateway.port, EAST_DB, STRANGER))
+        assert not await greeting(gateway.port, EAST_DB)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(opened.reader.read(), 1.5)  # longer than Envoy drains
+        await opened.close()
+
+
+async def test_the_permitted_callers_stay_current_while_peerings_come_and_go(
+    tmp_path: Path,
+) -> None:
+    gateway = local_gateway(peering_source_cidrs=[HOST])
+    async with one_machine(tmp_path) as machine:
+        port, peers = await machine.listen("peer"), {"east": EAST, "west": WEST}
+        await machine.run(gateway)
+        peered = set[str]()
+        for number, name in enumerate(("east", "west", "east", "west", "west", "east"), 1):
+            peered ^= {name}
+            if name in peered:
+                machine.cluster.peer(peers[name].bundle(name), imported("db", name, HOST, port))
+            else:
+                machine.cluster.delete(name)
+            source = f"127.9.0.{number}"
+            proxy = c.ConnectProxyConfig(config={"peering_source_cidrs": [source]})
+            machine.register(structs.replace(gateway, proxy=proxy))
+            for peer in peers:
+                call = partial(greeting, gateway.port, EAST_DB.replace("east", peer))
+                await until("peer" if peer in peered else "", partial(call, source))
+                await until("", partial(call, f"127.9.0.{number - 1}"))
 
 
 async def test_a_peer_cannot_shadow_a_route_of_a_gateway(tmp_path: Path) -> None:
@@ -229,6 +284,40 @@ async def test_calls_fail_over_to_a_peer_survive_its_changes_and_end_with_the_pe
             assert await asyncio.wait_for(opened.reader.read(), 30) == b""
         await opened.close()
         assert not await greeting(port)
+
+
+async def test_a_deletion_ends_a_request_that_an_ingress_gateway_has_sent_to_the_peer(
+    tmp_path: Path,
+) -> None:
+    port = free_port()
+    listener = {"Port": port, "Protocol": "http", "Services": [{"Name": "db"}]}
+    link = GatewayService(
+        service=c.ServiceName("db"), gateway_kind=c.INGRESS_GATEWAY, port=port, protocol="http"
+    )
+    async with one_machine(tmp_path) as machine:
+        cluster, stream = machine.cluster, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r"
+        east = await machine.listen(stream, EAST.leaf("db"), after=b"\r\n\r\n")
+        cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, east, protocol="http"))
+        cluster.route(
+            "db",
+            entry("proxy-defaults", "global", Config={"protocol": "http"}),
+            entry("service-resolver", "db", Redirect={"Peer": "east"}),
+        )
+        ingress = ConfigEntryResponse(entry=entry("ingress-gateway", "in", Listeners=[listener]))
+        cluster.servers.set(f"{methods.CONFIG_ENTRY_GET} in", ingress)
+        links = IndexedGatewayServices(services=[link])
+        cluster.servers.set(methods.CATALOG_GATEWAY_SERVICES, links)
+        await machine.run(c.NodeService(c.INGRESS_GATEWAY, "in", "in", address=HOST))
+        await until("HTTP/1.1 400 Bad Request", lambda: greeting(port, "no.http"))
+        opened = Client(*await asyncio.open_connection(HOST, port))
+        opened.writer.write(b"GET / HTTP/1.1\r\nHost: db.ingress.consul\r\n\r\n")
+        assert b"200 OK" in await opened.reader.readuntil(b"\r\n\r\n")
+        cluster.delete("east")
+        with suppress(ConnectionError):
+            assert (
+                await asyncio.wait_for(opened.reader.read(), 10) == b""
+            )  # before the route's timeout
+        await opened.close()
 
 
 DOMAINS = (

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
 from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.network.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import UpstreamTlsContext
 from google.protobuf.message import Message
 from msgspec.structs import replace
@@ -168,11 +170,15 @@ def verification(cluster: Cluster) -> tuple[str, str, list[str]]:
 def sources(resources: ResourceSet, server_name: str) -> list[str]:
     """Returns the networks from which a gateway accepts a server name. "" stands for all."""
     (listener,) = decoded(resources, Listener).values()
-    matches = (chain.filter_chain_match for chain in listener.filter_chains)
-    return [
-        ",".join(
-            f"{row.address_prefix}/{row.prefix_len.value}" for row in match.source_prefix_ranges
-        )
-        for match in matches
-        if server_name in match.server_names and not match.application_protocols
-    ]
+    found = []
+    for chain in listener.filter_chains:
+        match, guard = chain.filter_chain_match, chain.filters[0]
+        if server_name not in match.server_names or match.application_protocols:
+            continue
+        if not guard.HasField("config_discovery"):
+            return [""]
+        settings = decoded(resources, TypedExtensionConfig)[guard.name].typed_config
+        for policy in RBAC.FromString(settings.value).rules.policies.values():
+            blocks = (principal.direct_remote_ip for principal in policy.principals)
+            found += [f"{block.address_prefix}/{block.prefix_len.value}" for block in blocks]
+    return found

@@ -209,9 +209,14 @@ def _of_handshake(
         remedy = investigate(f"start the gateway at {address}, or allow TCP to it")
         only_gateways = () if is_local else provided("only gateways may cross the firewall", mode)
         return "not-connected", remedy + only_gateways
-    route = investigate(f"allow TCP from the gateways of {here} to those of {peer}") + provided(
-        "this agent or the caller is outside the networks that our gateways accept",
-        investigate("set peering_source_cidrs in their proxy configuration"),
+    route = investigate(f"allow TCP from the gateways of {here} to those of {peer}")
+    route += provided(
+        "this agent is no server and has no proxy, so that our gateways refuse it",
+        investigate("run this command on the caller's machine"),
+    )
+    route += provided(
+        "the caller connects from another address than it is registered with",
+        investigate("set peering_source_cidrs in the proxy configuration of our gateways"),
     )
     cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"
     return cause, (route + provided(NO_HELP, ask)) if is_local else ask

@@ -30,16 +30,17 @@ ENDPOINT = TYPE_PREFIX + "envoy.config.endpoint.v3.ClusterLoadAssignment"
 SECRET = TYPE_PREFIX + "envoy.extensions.transport_sockets.tls.v3.Secret"
 LISTENER = TYPE_PREFIX + "envoy.config.listener.v3.Listener"
 ROUTE = TYPE_PREFIX + "envoy.config.route.v3.RouteConfiguration"
+FILTER = TYPE_PREFIX + "envoy.config.core.v3.TypedExtensionConfig"
 
 # Make before break, after "eventual consistency considerations" in Envoy's description of xDS: Envoy gets
 # a destination before anything leads there, and loses it when nothing leads there any more.
 DESTINATIONS = (CLUSTER, ENDPOINT, SECRET)
-ENTRANCES = (LISTENER, ROUTE)
+ENTRANCES = (LISTENER, ROUTE, FILTER)
 SENDING_ORDER = DESTINATIONS + ENTRANCES
 """New and changed resources are sent in this order. Removals are sent the other way round."""
 
 ROOTS = frozenset({CLUSTER, LISTENER})
-"""Envoy asks for all resources of these types. It asks for endpoints, secrets and routes by name, when a
+"""Envoy asks for all resources of these types. It asks for all others by name, when a
 cluster or a listener refers to them, and drops them together with the last reference."""
 
 FROM_AGENT = ConfigSource(ads={}, resource_api_version="V3")

@@ -45,6 +45,8 @@ class ProxyInputs:
         self._served: dict[str, Any] | None = None
         """The sections of the last run that had a result; None before the first."""
         self._derived: dict[Hashable, tuple[Any, Any]] = {}
+        self._present: frozenset[str] = frozenset()
+        self._lingering: dict[str, asyncio.TimerHandle] = {}
         self.problems: list[str] = []
         """What the last run has left out, and why."""
         self.is_token_unknown = False
@@ -109,6 +111,22 @@ class ProxyInputs:
         self._derived[function, slot] = arguments, value
         return value
 
+    def linger(self, members: frozenset[str], duration_s: float) -> frozenset[str]:
+        """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`."""
+
+        def expire(member: str) -> None:
+            del self._lingering[member]
+            self.changed.set()
+
+        for member in members & self._lingering.keys():
+            self._lingering.pop(member).cancel()
+        for member in self._present - members:
+            self._lingering[member] = asyncio.get_running_loop().call_later(
+                duration_s, expire, member
+            )
+        self._present = members
+        return members.union(self._lingering)
+
     @contextmanager
     def section(self, name: str) -> Iterator[SnapshotSection]:
         """Isolates a block that sets the section's value. `name` must be unique in the proxy.
@@ -155,5 +173,7 @@ class ProxyInputs:
 
     def close(self) -> None:
         """Stops all queries that no other proxy needs."""
+        for timer in self._lingering.values():
+            timer.cancel()
         while self._listening:
             self._queries.leave(self._listening.popitem()[0], self.changed)

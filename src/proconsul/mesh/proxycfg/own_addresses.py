@@ -1,15 +1,15 @@
 """The addresses of a gateway's own datacenter: only they may call a peer, and no peer may claim them.
 
-The callers are summarised as networks, so that the gateway's listener does not change with every new proxy.
-A load balancer that replaces source addresses makes a peer look like one of ours. The check of destinations
-then still protects the machines in the catalog.
+Callers are listed one by one, because a load balancer in their network may replace a peer's source address
+with its own. If a proxy's machine does that, the check of destinations still protects the machines in the
+catalog.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from proconsul.domain.catalog import types as catalog
@@ -24,9 +24,9 @@ from proconsul.rpc import methods
 from proconsul.util.steps import Steps
 
 SOURCES_SETTING = "peering_source_cidrs"
-NETWORKS_MAX = 256
-"""Each network costs a filter chain for each peer. Above this number, private networks are widened."""
-_LOOPBACK = ("127.0.0.0/8", "::1/128")
+GRACE_S = 300.0
+"""A proxy is deregistered before it stops, and may go on calling for this long."""
+_LOOPBACK = frozenset({"127.0.0.0/8", "::1/128"})
 
 
 class Addresses(NamedTuple):
@@ -34,8 +34,8 @@ class Addresses(NamedTuple):
 
     hosts: frozenset[str] = frozenset()
     """Without the loopback addresses, which all clusters on a machine have in common."""
-    networks: frozenset[str] = frozenset()
-    """The networks from which these hosts connect."""
+    sources: frozenset[str] = frozenset()
+    """The addresses or networks from which these proxies connect."""
 
 
 class OwnAddresses(NamedTuple):
@@ -44,7 +44,7 @@ class OwnAddresses(NamedTuple):
     hosts: frozenset[str]
     gateways: frozenset[tuple[str, int]]
     """Where our mesh gateways are reached, also from the WAN. A route to them would loop."""
-    proxy_networks: tuple[str, ...]
+    proxy_sources: frozenset[str]
 
     def includes(self, endpoint: ClusterEndpoint) -> bool:
         """Returns True if a peer's endpoint would lead back into this datacenter."""
@@ -58,36 +58,34 @@ def own_addresses(inputs: ProxyInputs) -> Steps[OwnAddresses]:
     callers = [inputs.get(ingress_gateways) or Addresses()]
     for number, shard in (inputs.get(mesh_instances) or MeshInstances()).shards.items():
         callers.append((yield from inputs.derive(number, _of_shard, shard)))
-    networks = frozenset().union(*(part.networks for part in callers))
-    gateways = inputs.get(gateway_ports) or frozenset()
-    hosts = (inputs.get(nodes) or Addresses()).hosts.union(*(part.hosts for part in callers))
-    return OwnAddresses(hosts, gateways, (yield from inputs.derive(0, _summarised, networks)))
+    gateways, machines = inputs.get(gateway_ports) or frozenset(), inputs.get(nodes) or frozenset()
+    hosts = frozenset[str]().union(*(part.hosts for part in callers))
+    sources = frozenset[str]().union(*(part.sources for part in callers))
+    if any(host in machines for host, _ in gateways):
+        sources |= hosts  # pods reach a gateway on a host's network from the address of their node
+    return OwnAddresses(machines | hosts, gateways, inputs.linger(sources, GRACE_S))
 
 
-def configured_networks(
-    gateway: catalog.NodeService, inputs: ProxyInputs
-) -> tuple[str, ...] | None:
-    """Returns the networks that replace those from the catalog, or None if the gateway sets none."""
+def configured_sources(gateway: catalog.NodeService, inputs: ProxyInputs) -> frozenset[str] | None:
+    """Returns the networks that replace the callers from the catalog, or None if the gateway sets none."""
     texts, networks = Settings(gateway.proxy.config).texts(SOURCES_SETTING), set[str]()
     for text in texts:
         try:
             networks.add(str(ip_network(text, strict=False)))
         except ValueError:
             inputs.leave_out(f"{text!r} in {SOURCES_SETTING}", "write it as in 10.0.0.0/8")
-    return tuple(sorted(networks)) if texts else None
+    return frozenset(networks) if texts else None
 
 
-def exact_networks(hosts: Iterable[str]) -> tuple[str, ...]:
-    """Returns a network for each address. The kernel chooses any source for a call within the loopback."""
-    ips = {ip for ip in map(parse_ip, hosts) if ip is not None}
-    networks = {_LOOPBACK[ip.version == 6] if ip.is_loopback else str(ip_network(ip)) for ip in ips}
-    return tuple(sorted(networks))
+def sources_of(hosts: Iterable[str]) -> frozenset[str]:
+    """Returns the IP addresses among `hosts`, or all of the loopback network for one of its addresses."""
+    return frozenset(filter(None, map(_source, hosts)))
 
 
-async def nodes(query: ProxyQuery) -> Addresses:
+async def nodes(query: ProxyQuery) -> frozenset[str]:
     """Returns the addresses of all machines in the catalog."""
     rows = (await query.next(methods.CATALOG_LIST_NODES, DCSpecificRequest())).nodes or ()
-    return _addresses(row.address for row in rows)
+    return sources_of(row.address for row in rows) - _LOOPBACK
 
 
 async def ingress_gateways(query: ProxyQuery) -> Addresses:
@@ -114,36 +112,40 @@ def _of_shard(shard: Shard) -> Steps[Addresses]:
 
 
 def _of_instances(rows: Iterable[catalog.CheckServiceNode]) -> Addresses:
-    """A proxy in a container may connect from its own address, or from that of its node."""
-    return _addresses(host for row in rows for host in (row.node.address, row.service.address))
+    hosts, sources = set[str](), set[str]()
+    for row in rows:
+        hosts |= sources_of((row.node.address, row.service.address))
+        sources.update(_sources_of_proxy(row))
+    return Addresses(frozenset(hosts - _LOOPBACK), frozenset(sources))
 
 
-def _addresses(hosts: Iterable[str]) -> Addresses:
-    found = [pair for pair in map(_canonical, set(hosts)) if pair]
-    return Addresses(
-        frozenset(host for host, network in found if network not in _LOOPBACK),
-        frozenset(network for _, network in found),
-    )
+def _sources_of_proxy(row: catalog.CheckServiceNode) -> Iterator[str]:
+    """A proxy in a container may connect from its own address, or from that of its node.
+
+    A node of Kubernetes is left out, because it gives its address to the clients of a load balancer, too.
+    A proxy that is registered by a host name is taken to be in the network of its node.
+    """
+    own, node = _source(row.service.address), _source(row.node.address)
+    if own:
+        yield own
+    if not node or (own and (row.node.meta or {}).get("synthetic-node") == "true"):
+        return
+    is_named = row.service.address and not own and node not in _LOOPBACK
+    yield _network_of(node) if is_named else node
+
+
+def _network_of(address: str) -> str:
+    """The neighbours of a public IPv4 address are strangers."""
+    ip = ip_address(address)
+    length = 64 if ip.version == 6 else 32 if ip.is_global else 24
+    return str(ip_network((ip, length), strict=False))
 
 
 @lru_cache(maxsize=1 << 15)
-def _canonical(host: str) -> tuple[str, str] | None:
-    """Returns an IP address and its network. The neighbours of a public IPv4 address are strangers."""
+def _source(host: str) -> str:
+    """The kernel chooses any source for a call within the loopback network."""
     if (ip := parse_ip(host)) is None or ip.is_unspecified:
-        return None
+        return ""
     if ip.is_loopback:
-        return str(ip), _LOOPBACK[ip.version == 6]
-    length = 64 if ip.version == 6 else 32 if ip.is_global else 24
-    return str(ip), str(ip_network((ip, length), strict=False))
-
-
-def _summarised(networks: frozenset[str]) -> Steps[tuple[str, ...]]:
-    yield
-    if len(networks) > NETWORKS_MAX:
-        networks = frozenset(map(_widened, networks))
-    return tuple(sorted(networks))
-
-
-def _widened(text: str) -> str:
-    network = ip_network(text)
-    return str(network.supernet(8)) if network.prefixlen in (24, 64) else text
+        return "::1/128" if ip.version == 6 else "127.0.0.0/8"
+    return str(ip)

@@ -131,13 +131,14 @@ def collect_peer_routes(
     for peer in peers:
         _add_imported(services, peer.name, peer.domain, usable, inputs)
         yield
-    hosts = (server.endpoint.host for server in inputs.get(fetch.servers) or ())
-    configured = own_addresses.configured_networks(gateway, inputs)
+    # Servers may use the routes to services, too, for the handshake of `mesh why`.
+    servers = own_addresses.sources_of(row.endpoint.host for row in inputs.get(fetch.servers) or ())
+    configured = own_addresses.configured_sources(gateway, inputs)
     return PeerRoutes(
         services,
         _servers(dialed or (), domains, usable, inputs),
-        own.proxy_networks if configured is None else configured,
-        own_addresses.exact_networks(hosts) if configured is None else configured,
+        own.proxy_sources | servers if configured is None else configured,
+        servers if configured is None else configured,
     )
 
 

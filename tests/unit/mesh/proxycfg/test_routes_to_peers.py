@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
@@ -11,7 +13,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.peering.requests import IndexedPeerings
 from proconsul.domain.peering.types import TERMINATED, Peering
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER
-from proconsul.mesh.proxycfg.own_addresses import NETWORKS_MAX
+from proconsul.mesh.proxycfg.own_addresses import GRACE_S
 from proconsul.rpc import methods
 from tests.support.imports_support import (
     GATEWAY,
@@ -28,10 +30,18 @@ from tests.unit.mesh.proxycfg.test_calling_peers import serving
 pytestmark = pytest.mark.virtual_time
 EAST, EAST_DB = "*.external.east.consul", "db.default.default.us.external.east.consul"
 OUR_SERVERS, EAST_SERVERS = "server.dc1.peering.t.consul", "server.dc1.peering.east.consul"
+SERVER = "10.0.0.2/32"
 
 
-async def test_only_the_networks_of_our_proxies_may_call_a_peers_service() -> None:
-    hosts = ("10.0.0.5", "10.0.0.6", "10.3.1.5", "8.8.8.8", "fd00::5", "name.example")
+def proxy_at(node: str, own: str, **meta: str) -> c.CheckServiceNode:
+    row = sidecar_row("db", node)
+    return replace(
+        row, node=replace(row.node, meta=meta), service=replace(row.service, address=own)
+    )
+
+
+async def test_only_our_proxies_and_servers_may_call_a_peers_service() -> None:
+    hosts = ("10.0.0.5", "10.0.0.6", "8.8.8.8", "fd00::5", "name.example")
     ingress = c.ServiceDump(nodes=[sidecar_row("in", "10.4.0.1")])
     async with serving(GATEWAY) as cluster:
         cluster.register(*(sidecar_row("db", host) for host in hosts))
@@ -39,28 +49,65 @@ async def test_only_the_networks_of_our_proxies_may_call_a_peers_service() -> No
         found = await cluster.resources()
     assert addresses(found, EAST_DB) == ["198.51.100.1:8443"]
     assert sources(found, EAST) == [
-        "10.0.0.0/24", "10.3.1.0/24", "10.4.0.0/24", "8.8.8.8/32", "fd00::/64",
+        SERVER, "10.0.0.5/32", "10.0.0.6/32", "10.4.0.1/32", "8.8.8.8/32", "fd00::5/128",
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("proxy", "expected"),
+    [
+        (proxy_at("10.1.0.1", ""), ["10.1.0.1/32"]),
+        (proxy_at("10.1.0.1", "172.17.0.2"), ["10.1.0.1/32", "172.17.0.2/32"]),
+        (proxy_at("10.1.0.1", "web.example"), ["10.1.0.0/24"]),
+        (proxy_at("8.8.8.8", "web.example"), ["8.8.8.8/32"]),
+    ],
+)
+async def test_a_proxy_may_call_from_its_own_address_or_that_of_its_node(
+    proxy: c.CheckServiceNode, expected: list[str]
+) -> None:
+    async with serving(GATEWAY) as cluster:
+        cluster.register(proxy)
+        await asyncio.sleep(GRACE_S + 1)
+        assert sources(await cluster.resources(), EAST) == [SERVER, *expected]
+
+
+@pytest.mark.parametrize(
+    ("gateway_node", "expected"),
+    [("10.1.0.2", ["10.244.0.7/32"]), (GATEWAY.address, ["10.1.0.1/32", "10.244.0.7/32"])],
+)
+async def test_a_node_of_kubernetes_may_call_only_a_gateway_on_the_network_of_the_hosts(
+    gateway_node: str, expected: list[str]
+) -> None:
+    machines = c.IndexedNodes(nodes=[c.Node(node="of-gateway", address=gateway_node)])
+    async with serving(GATEWAY) as cluster:
+        cluster.register(proxy_at("10.1.0.1", "10.244.0.7", **{"synthetic-node": "true"}))
+        cluster.servers.set(methods.CATALOG_LIST_NODES, machines)
+        await asyncio.sleep(GRACE_S + 1)
+        assert sources(await cluster.resources(), EAST) == [SERVER, *expected]
+
+
+async def test_a_deregistered_proxy_may_go_on_calling_for_a_while() -> None:
+    staying, leaving = sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.0.0.6")
+    async with serving(GATEWAY) as cluster:
+        for rows in ((staying, leaving), (leaving,), (staying,)):
+            cluster.register(*rows)
+            await cluster.resources()
+        await asyncio.sleep(GRACE_S - 60)
+        assert sources(await cluster.resources(), EAST) == [SERVER, "10.0.0.5/32", "10.0.0.6/32"]
+        await asyncio.sleep(60)
+        assert sources(await cluster.resources(), EAST) == [SERVER, "10.0.0.5/32"]
 
 
 async def test_no_filter_chain_changes_when_callers_services_and_peers_are_added() -> None:
     async with serving(GATEWAY) as cluster:
         before = await cluster.resources()
-        cluster.register(sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.0.0.6"))
+        cluster.register(sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.1.0.6"))
         cluster.peer(bundle("east"), imported("api", "east"))
         assert (await cluster.resources()).of_type(LISTENER) == before.of_type(LISTENER)
-        cluster.register(sidecar_row("db", "10.0.0.5"), sidecar_row("db", "10.1.0.6"))
         cluster.peer(bundle("north"), imported("db", "north"))
         after = await cluster.resources()
     (old,), (new,) = (decoded(found, Listener).values() for found in (before, after))
     assert all(chain in new.filter_chains for chain in old.filter_chains)
-
-
-async def test_many_networks_are_summarised() -> None:
-    hosts = (f"10.{number // 200}.{number % 200}.1" for number in range(NETWORKS_MAX + 1))
-    async with serving(GATEWAY) as cluster:
-        cluster.register(*(sidecar_row("db", host) for host in hosts))
-        assert sources(await cluster.resources(), EAST) == ["10.0.0.0/16", "10.1.0.0/16"]
 
 
 @pytest.mark.parametrize(
@@ -103,6 +150,7 @@ async def test_streams_pass_gateways_only_if_the_mesh_entry_says_so() -> None:
     assert addresses(found, OUR_SERVERS) == ["10.0.0.2:8503", "10.0.0.3:8503"]
     assert sources(found, OUR_SERVERS) == [""]
     assert sources(found, EAST_SERVERS) == ["10.0.0.2/32", "10.0.0.3/32"]
+    assert sources(found, EAST) == ["10.0.0.2/32", "10.0.0.3/32", "10.0.0.5/32"]
 
 
 async def test_servers_of_consul_list_the_dialed_peers() -> None:
@@ -135,7 +183,7 @@ async def test_a_name_stays_with_the_oldest_peering() -> None:
         cluster.peer(twin, replace(copy, service=replace(copy.service, peer_name="a-twin")))
         found = await cluster.resources()
     assert addresses(found, EAST_DB) == addresses(found, EAST_SERVERS) == ["198.51.100.1:8443"]
-    assert sources(found, EAST) == ["10.0.0.0/24"]
+    assert sources(found, EAST) == [SERVER, "10.0.0.5/32"]
 
 
 async def test_a_gateway_without_peers_does_not_follow_the_machines_of_its_datacenter() -> None:

@@ -37,7 +37,8 @@ _CONNECTION_MONITOR_SINCE = (1, 30)
 """This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
-_QUICK_DRAIN = (("--drain-time-s", "1"), ("--drain-strategy", "immediate"))
+DRAIN_S, INGRESS_DRAIN_S = 1, 15
+"""An ingress gateway's services share filter chains, so it waits for Envoy's default route timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,13 +307,13 @@ def is_older(version: str, release: tuple[int, int]) -> bool:
     return found is not None and (int(found[1]), int(found[2])) < release
 
 
-def with_quick_drain(extra: Sequence[str]) -> list[str]:
-    """Adds the options with which Envoy cuts connections a second after an intention forbids them.
+def with_quick_drain(extra: Sequence[str], drain_s: int = DRAIN_S) -> list[str]:
+    """Adds the options with which Envoy cuts connections `drain_s` after they lose an intention or a peering.
 
     Envoy would keep them for ten minutes. An option that `extra` has already stays as it is.
     """
     options = list(extra)
-    for name, value in _QUICK_DRAIN:
+    for name, value in (("--drain-time-s", str(drain_s)), ("--drain-strategy", "immediate")):
         if not any(arg.startswith(name) for arg in extra):
             options += [name, value]
     return options

@@ -20,7 +20,9 @@ from proconsul.cli.mesh.envoy.agent_address import (
 )
 from proconsul.cli.mesh.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
+    DRAIN_S,
     ENVOY_VERSION_ADVISED,
+    INGRESS_DRAIN_S,
     Bootstrap,
     exec_envoy,
     find_envoy,
@@ -60,8 +62,6 @@ GATEWAY_KINDS = {
     "mesh": "mesh-gateway",
     "ingress": "ingress-gateway",
 }
-_ENFORCING_KINDS = (SIDECAR_KIND, GATEWAY_KINDS["terminating"], GATEWAY_KINDS["mesh"])
-"""The proxies that enforce intentions, or the exports to cluster peers."""
 HELP = """
   Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
   and then runs Envoy in place of this command, with the options after "--"
@@ -117,8 +117,8 @@ def command() -> Command:
         string_flag("admin-access-log-path", "Access log of the admin server.", ADMIN_ACCESS_LOG),
         bool_flag(
             "bootstrap",
-            "Print the bootstrap configuration and do not run Envoy. Start a sidecar, or a mesh or"
-            " terminating gateway, with --drain-time-s 1 --drain-strategy immediate, as this command does."
+            "Print the bootstrap configuration and do not run Envoy. Start it with --drain-time-s 1"
+            " (15 for an ingress gateway) and --drain-strategy immediate, as this command does."
             " Otherwise connections that are no longer allowed stay open for ten minutes.",
         ),
         string_flag("envoy-ready-bind-address", "Address of the ready listener.", "127.0.0.1"),
@@ -215,7 +215,8 @@ class _Envoy:
         text = json.dumps(self._document(service), indent=2)
         if binary:
             given = self._flags.args
-            options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
+            is_ingress = service["Kind"] == GATEWAY_KINDS["ingress"]
+            options = with_quick_drain(given, INGRESS_DRAIN_S if is_ingress else DRAIN_S)
             exec_envoy(binary, text.encode(), options)
         out(text)
         return 0

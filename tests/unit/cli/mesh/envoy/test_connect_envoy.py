@@ -372,12 +372,10 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
         ("-gateway=terminating", "--drain-time-s 1 --drain-strategy immediate"),
         ("-gateway=mesh", "--drain-time-s 1 --drain-strategy immediate"),
         ("-- --drain-time-s 9", "--drain-time-s 9 --drain-strategy immediate"),
-        ("-gateway=ingress", ""),
+        ("-gateway=ingress", "--drain-time-s 15 --drain-strategy immediate"),
     ],
 )
-def test_proxies_that_enforce_intentions_drain_quickly(
-    flags: str, options: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_proxies_drain_quickly(flags: str, options: str, monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[str] = []
     monkeypatch.setattr(connect_envoy, "exec_envoy", lambda *call: given.extend(call[2]))
     run(
