@@ -10,13 +10,15 @@ from pathlib import Path
 import pytest
 
 from proconsul.app.server import Server
+from proconsul.cluster.pools import GossipSettings
 from proconsul.domain.kv import types as kv
+from proconsul.gossip.core.memberlist.config import consul_lan_config
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
-from tests.support.server_support import running, server_config
+from tests.support.server_support import LOOPBACK, running, server_config
 
 BUSY_S = 10.0
 """More than followers wait before they elect another leader, and suspected members have."""
@@ -39,7 +41,12 @@ async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
     servers = [
         Server(
             server_config(
-                f"s{i}", tmp_path / f"s{i}", bootstrap_expect=3, raft=RaftSection(4.0, 4.0, 2.0)
+                f"s{i}",
+                tmp_path / f"s{i}",
+                bootstrap_expect=3,
+                raft=RaftSection(4.0, 4.0, 2.0),
+                # Consul's timing. A busy machine can pause the whole process for longer than a fast probe waits.
+                lan=GossipSettings(consul_lan_config(f"s{i}", (LOOPBACK, 0)), (LOOPBACK, 0)),
             ),
             counted,
         )
