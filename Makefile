@@ -6,13 +6,15 @@ AGENT_JOBS ?= 3
 PEERS_PYTEST := $(BIN)/python -m pytest -q -p no:randomly
 BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 NOT_QUICK := slow or peer or netns
+SLOW := ($(NOT_QUICK)) and not soak
+SIMULATIONS := tests/sim tests/property
 IN_PARALLEL := -j2 --output-sync=target
 MAKEFLAGS += --no-print-directory
 CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: test-all test-rest lint-types lint-python lint-async coverage dist histories
+.PHONY: test-all test-rest test-agents test-slow e2e-shared e2e-alone lint-types lint-python lint-async coverage dist histories
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
@@ -51,10 +53,20 @@ test: setup
 test-all: test
 	@$(MAKE) test-rest
 
-# All that `test` leaves out. The slow simulations use the processor time that waiting agents leave
+# All that `test` leaves out
 test-rest: setup peers lint-console
-	@$(MAKE) -o peers $(IN_PARALLEL) interop unit lint-async MARKS="($(NOT_QUICK)) and not soak" PYTEST_JOBS=0
-	@$(MAKE) -o peers e2e
+	@$(MAKE) $(IN_PARALLEL) test-agents test-slow
+	@$(MAKE) -o peers e2e-alone
+
+test-agents:
+	@$(MAKE) -o peers interop
+	@$(MAKE) -o peers e2e-shared
+
+# Simulations do not depend on real time, so they take only the processor time that waiting agents leave
+test-slow:
+	@$(MAKE) unit MARKS="$(SLOW)" PYTEST_JOBS=0 ARGS="$(addprefix --ignore=,$(SIMULATIONS)) $(ARGS)"
+	@nice $(MAKE) unit MARKS="$(SLOW)" ARGS="--timeout=900 $(SIMULATIONS) $(ARGS)"
+	@$(MAKE) lint-async
 
 # The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
 # EXPLORE=n derives others from n. Temporary files are not in the checkout, whose path may be too long for Unix sockets
@@ -84,9 +96,15 @@ interop-kubernetes: setup peers
 	  PROCONSUL_REQUIRE_PEERS=1 PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL) \
 	  $(PEERS_PYTEST) -p no:xdist --timeout=1800 -vv -raP tests/kubernetes $(ARGS)
 
-# What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
-e2e: setup peers
+# What measures time has the cores for itself, afterwards
+e2e: e2e-shared
+	@$(MAKE) -o peers e2e-alone
+
+# Status 5: ARGS name no test of that kind
+e2e-shared: setup peers
 	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+
+e2e-alone: setup peers
 	$(PEERS_PYTEST) -p no:xdist -m "alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
