@@ -79,6 +79,7 @@ class Peered:
         gateway: str = "passing",
         address: str = "192.0.2.7",
         instance: str = "passing",
+        peer: str = "acme",
     ) -> None:
         """Imports a service, and with the status of a gateway also its mesh endpoint."""
         meta = catalog.PeerMeta(
@@ -98,10 +99,10 @@ class Peered:
             request = registration(
                 node="theirs",
                 address=address,
-                peer_name="acme",
-                service=changed(service, id=key, peer_name="acme"),
+                peer_name=peer,
+                service=changed(service, id=key, peer_name=peer),
                 check=catalog.HealthCheck(
-                    "theirs", key, status=status, service_id=key, peer_name="acme"
+                    "theirs", key, status=status, service_id=key, peer_name=peer
                 ),
             )
             self.apply(MessageType.REGISTER, request)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_network
 
+from envoy.config.core.v3.address_pb2 import CidrRange
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain
 from envoy.config.rbac.v3.rbac_pb2 import Policy
@@ -120,5 +121,5 @@ def _source_filter(name: str, sources: Iterable[str]) -> Part:
 def _principal(source: str) -> bytes:
     """Returns an encoded policy with one principal. Protobuf merges messages that are concatenated."""
     network = ip_network(source)
-    block = {"address_prefix": str(network[0]), "prefix_len": {"value": network.prefixlen}}
+    block = CidrRange(address_prefix=str(network[0]), prefix_len={"value": network.prefixlen})
     return encode(Policy(principals=[{"direct_remote_ip": block}]))

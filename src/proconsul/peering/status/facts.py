@@ -100,6 +100,8 @@ class Services:
     imported: list[str] = field(default_factory=list)
     reachable: list[str] = field(default_factory=list)
     """The imported services that have a healthy mesh endpoint."""
+    identities: set[str] = field(default_factory=set)
+    """The SPIFFE IDs, in lower case, that our callers accept for the imported services."""
     called: list[str] = field(default_factory=list)
     """The peer's services that our upstreams, redirects and failover targets name."""
     exported: list[str] = field(default_factory=list)
@@ -192,8 +194,10 @@ class ServiceReader:
         for row in (yield from self._store.catalog_of(peer).service_dump()).value:
             name = row.service.proxy.destination_service_name or row.service.service
             imported.add(name)
-            if names_of(row) and health_of(row)[0]:
-                reachable.add(name)
+            if names := names_of(row):
+                found.identities.update(map(str.lower, names.identities))
+                if health_of(row)[0]:
+                    reachable.add(name)
             yield
         found.imported, found.reachable = sorted(imported), sorted(reachable)
         yield from self._add_exports(found, peer)

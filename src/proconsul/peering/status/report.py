@@ -74,6 +74,7 @@ class Finding(StrEnum):
     NOT_EXPORTED = "not-exported", SERVICES, DEGRADED
     NO_INTENTION = "no-intention", SERVICES, DEGRADED
     UNKNOWN_PEER = "unknown-peer", SERVICES, DEGRADED
+    SAME_IDENTITY = "same-identity", SERVICES, DEGRADED
 
     def problem(self, reason: str, remedy: Remedy) -> PeerProblem:
         return PeerProblem(self.value, self.part, self.health, reason, remedy_text(remedy), remedy)

@@ -23,7 +23,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.domain.peering.types import ACTIVE
 from proconsul.peering.status import facts
-from proconsul.peering.status.diagnosis import diagnose, unknown_peers
+from proconsul.peering.status.diagnosis import diagnose, same_identities, unknown_peers
 from proconsul.peering.status.report import Finding, PeeringReport
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
@@ -112,6 +112,7 @@ class PeeringReporter:
 
     def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
         store, here, rows = self._store, self._context.datacenter, []
+        identities: dict[str, set[str]] = {}
         default_allows = self._context.config.acl.allows_calls_by_default
         reader = facts.ServiceReader(store, here, authorizer, default_allows=default_allows)
         if peerings := store.peerings.all().value:
@@ -121,13 +122,15 @@ class PeeringReporter:
                 services = yield from reader.read(
                     connection, called.get(go_lower(peering.name), set())
                 )
+                identities[peering.name] = services.identities
                 trust = facts.read_trust(store, peering.name)
                 rows.append(diagnose(local, connection, trust, services))
         entry = store.config_entries.of_type(ExportedServicesConfigEntry, EXPORTS_NAME).value
         exported = entry.services if entry and entry.can_read(authorizer) else None
         consumers = {to.peer for service in exported or () for to in service.consumers or ()}
         unknown = sorted(consumers - {"", *(peering.name for peering in peerings)})
-        return PeeringReport(tuple(rows), tuple(unknown_peers(here, unknown)))
+        problems = *unknown_peers(here, unknown), *same_identities(here, identities)
+        return PeeringReport(tuple(rows), problems)
 
     def subsystem(self) -> Subsystem:
         """Returns the endpoint for agents, and the one with which followers ask the leader."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from msgspec.structs import replace
@@ -216,6 +217,17 @@ def test_imports_without_any_mesh_endpoint_are_a_warning() -> None:
     side = Peered()
     side.imports("db", gateway="")
     assert side.causes() == "degraded no-mesh-endpoints"
+
+
+def test_two_peers_that_offer_the_same_identity_are_reported() -> None:
+    side = Peered()
+    side.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(p.Peering(str(uuid4()), "copy")))
+    side.imports("db")
+    side.imports("api", peer="copy")
+    assert side.causes() == "works"
+    side.imports("db", peer="copy")
+    assert side.causes() == "works same-identity"
+    assert "acme and copy both offer" in side.report().problems[0].reason
 
 
 def test_the_strings_of_a_peer_neither_control_the_terminal_nor_pass_for_a_command() -> None:
