@@ -45,7 +45,7 @@ async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
                 tmp_path / f"s{i}",
                 bootstrap_expect=3,
                 raft=RaftSection(4.0, 4.0, 2.0),
-                # Consul's timing. A busy machine can pause the whole process for longer than a fast probe waits.
+                # Consul's timing, because a busy machine can pause the process for longer than a fast probe.
                 lan=GossipSettings(consul_lan_config(f"s{i}", (LOOPBACK, 0)), (LOOPBACK, 0)),
             ),
             counted,
