@@ -15,6 +15,8 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.virtual_ips import ENABLED, ENABLED_FOR_GATEWAYS
+from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
 
@@ -109,6 +111,17 @@ def test_an_ingress_wildcard_matches_a_service_only_while_it_is_in_the_mesh() ->
     w.deregister("side")
     assert (w.names("edge"), gateways.services_of("edge").index) == ([], w.index)
     assert w.fsm.store.tables.gateway_services == stored
+
+
+def test_an_entry_without_services_rewrites_a_gateway_with_empty_addresses() -> None:
+    """Consul 1.16 does so, and all replicas must have the same index."""
+    world = World()
+    for flag in (ENABLED, ENABLED_FOR_GATEWAYS):
+        request = SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(flag, "true"))
+        world.apply(MessageType.SYSTEM_METADATA, request)
+    world.register("exit", "terminating-gateway", tagged_addresses={})
+    world.entry({"Kind": "terminating-gateway", "Name": "exit"})
+    assert world.fsm.store.tables.services["n"]["exit"].modify_index == world.index
 
 
 def test_a_terminating_gateway_serves_a_native_service_only_by_name() -> None:

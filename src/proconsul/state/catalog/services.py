@@ -105,8 +105,8 @@ def retag_gateway(tx: Transaction, old: ConfigEntry | None, new: ConfigEntry) ->
         row = t.services[key[0]][key[1]]
         tagged = (row.tagged_addresses or {}).items()
         wanted = {tag: to for tag, to in tagged if not tag.startswith(GATEWAY_TAG)} | tags
-        if wanted != row.tagged_addresses:
-            # Consul's copy of the row has empty collections in place of nil, which compare as different.
+        # Consul's copy of the row has nil for empty addresses, and empty tags and metadata for nil.
+        if wanted != (row.tagged_addresses or None):
             row = replace(row, tags=row.tags or [], meta=row.meta or {}, tagged_addresses=wanted)
             _put(tx, _node_spelling(t, key), replace(row, modify_index=tx.index))
     for link in services_behind(old) if old else ():
