@@ -11,6 +11,7 @@ from tests.interop.agent_support import current
 from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects them
     base,
     follower,
+    histories_of_a_terminating_gateway_have_the_same_effect,
     histories_of_peerings_and_exports_have_the_same_effect,
     pytestmark,
     test_both_programs_take_the_same_letters_for_equal,
@@ -18,6 +19,7 @@ from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects 
     test_no_request_harms_a_mixed_quorum,
     test_random_histories_have_the_same_effect,
     test_spellings_of_names_have_the_same_effect,
+    unknown_fields_and_states_of_peerings_have_the_same_effect,
 )
 
 
@@ -27,3 +29,5 @@ def consul() -> tuple[str, ...]:
 
 
 test_histories_of_peerings_and_exports = histories_of_peerings_and_exports_have_the_same_effect
+test_histories_of_a_terminating_gateway = histories_of_a_terminating_gateway_have_the_same_effect
+test_unknown_fields_and_states = unknown_fields_and_states_of_peerings_have_the_same_effect

@@ -83,13 +83,14 @@ def _children(field: Field, is_current: bool) -> Iterator[tuple[str | int, Any]]
     elif isinstance(type_, type) and issubclass(type_, msgspec.Struct):
         for member in declared_fields(type_):
             is_later = member.default is msgspec.UNSET or member.encode_name in _AFTER_CONSUL_1_8
+            # `unknown` is no field of a request: only the decoder of stored protobuf sets it.
             # Known differences (ADR 26): these copies have no effect, and are not kept exactly.
             is_copy = (
                 "SidecarService" in path
                 or member.encode_name == "PeerMeta"
                 or ("MeshGateways" in path and member.encode_name == "Ports")
             )
-            if is_later and (is_copy or not is_current):
+            if is_later and (is_copy or not is_current or member.name == "unknown"):
                 continue
             if type_ is not TxnOp or member.encode_name in present:
                 yield member.encode_name, member.type

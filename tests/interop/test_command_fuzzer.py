@@ -59,6 +59,7 @@ from tests.interop.command_samples import (
     OTHER_ID,
     PEERING_SAMPLES,
     SAMPLES,
+    SECRETS,
     SETUP,
     Sample,
 )
@@ -71,6 +72,7 @@ from tests.interop.replica_support import (
     mixed_pair,
     saved_state,
 )
+from tests.support import protobuf_wire
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 4
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS)]
@@ -306,6 +308,59 @@ def histories_of_peerings_and_exports_have_the_same_effect(
             sample = fields[0].sample
             body = mutated(rng, fields, _SETUP_INDEXES) if rng.random() < 0.4 else sample.body
             commands += _proposed(sample, body, is_current=True)
+        _assert_same_effect(follower, base, commands)
+    _summarize(capsys)
+
+
+def unknown_fields_and_states_of_peerings_have_the_same_effect(
+    follower: ConsulFollower, base: bytes
+) -> None:
+    field, later = protobuf_wire.field, protobuf_wire.field(99, "later")
+    name = field(1, peering_id := SECRETS[4]) + field(2, "north")
+    remote = field(17, field(2, "dc9") + field(3, field(1, "eu") + later) + later)
+    history = [
+        (MessageType.PEERING_WRITE, field(1, name + field(4, b"") + field(6, 7) + remote + later)),
+        (MessageType.PEERING_SECRETS_WRITE, field(1, peering_id) + field(2, field(1, ID) + later)),
+        (MessageType.PEERING_TRUST_BUNDLE_WRITE, field(1, field(2, "north") + later)),
+        (MessageType.PEERING_DELETE, field(1, "north")),
+        (MessageType.PEERING_TERMINATE, field(1, peering_id)),
+        (MessageType.PEERING_WRITE, field(1, name + field(6, -1) + field(17, later))),
+        (MessageType.PEERING_WRITE, field(1, name + later) + field(2, later)),
+    ]
+    commands = [bytes((type_,)) + body + later for type_, body in history]
+    for count in range(len(commands)):
+        _assert_same_effect(follower, base, commands[: count + 1])
+
+
+def histories_of_a_terminating_gateway_have_the_same_effect(
+    follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul 1.16 copies the entry's virtual IPs to the instances, and tells nil from empty in both."""
+    register, entry = SETUP[0], SETUP[-1]
+    links = (None, [], *([{"Name": name}] for name in ("api", "API", "*", "exit", "other")))
+    tagged = ({key: {"Address": "240.0.0.1"}} for key in ("lan", "consul-virtual:api"))
+    values: dict[str, list[Any]] = {
+        "Service": ["exit", "EXIT"],
+        "Kind": ["terminating-gateway"] * 3 + [""],
+        "TaggedAddresses": [None, {}, *tagged],
+        "Tags": [None, []],
+        "Meta": [None, {}],
+        "Weights": [None, {"Passing": 1, "Warning": 1}],
+        "Connect": [{}, {}, {"Native": True}, {"SidecarService": {}}],
+    }
+    for rng in _seeds(200):
+        commands, service = [], {key: rng.choice(some) for key, some in values.items()}
+        for _ in range(rng.randrange(2, 10)):
+            key = rng.choice(list(values))
+            service |= {"ID": "exit", key: rng.choice(values[key])}
+            write = with_value(entry.body, ("Entry", "Services"), rng.choice(links))
+            steps = [
+                (register, {"Node": "izmir", "SkipNodeUpdate": True, "Service": service}),
+                (entry, write),
+                (entry, entry.body | {"Op": "delete"}),
+                (Sample(MessageType.DEREGISTER, {}), {"Node": "izmir", "ServiceID": "exit"}),
+            ]
+            commands += _proposed(*rng.choices(steps, (6, 6, 1, 1))[0], is_current=True)
         _assert_same_effect(follower, base, commands)
     _summarize(capsys)
 

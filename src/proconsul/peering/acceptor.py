@@ -15,7 +15,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog.types import Locality
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
 from proconsul.peering import protocol
@@ -59,7 +58,7 @@ class Acceptor:
     async def _exchange(self, call: GrpcCall, request: pb.ExchangeRequest) -> pb.ExchangeResponse:
         peering, secret = self._peering(request.peering_id), request.establishment_secret
         stored = self._peerings.secrets(peering.id).establishment if peering else None
-        is_valid = peering and not peering.has_ended and stored and _equal(stored.secret, secret)
+        is_valid = peering and peering.is_live and stored and _equal(stored.secret, secret)
         if not self._streams.is_leading:
             # A follower may lag, so it denies nothing. To protect the leader, it forwards only valid calls.
             if is_valid and not call.metadata.get(_FORWARDED) and (leader := self._leader()):
@@ -117,6 +116,8 @@ class Acceptor:
             if peering.state == p.DELETING:  # its secrets are gone, but its ID is hard to guess
                 await call.send(pb.ReplicationMessage(terminated=pb.Empty()).SerializeToString())
             raise GrpcError(Status.ABORTED, "peering is marked as deleted")
+        if not peering.is_live:
+            raise _unavailable()
         secrets = self._peerings.secrets(peering.id).stream or p.Secret()
         if _equal(secrets.pending_secret, hello.secret):
             row = replace(peering, state="", remote=_remote(hello.remote))
@@ -156,4 +157,5 @@ def _remote(remote: peering_pb2.RemoteInfo) -> p.RemoteInfo:
     """Returns the peer's description of itself, without the strings that are not plain names."""
     strings = remote.partition, remote.datacenter, remote.locality.region, remote.locality.zone
     partition, datacenter, region, zone = (s if _NAME.fullmatch(s) else "" for s in strings)
-    return p.RemoteInfo(partition, datacenter, Locality(region, zone) if region or zone else None)
+    place = p.RemoteLocality(region, zone) if region or zone else None
+    return p.RemoteInfo(partition, datacenter, place)

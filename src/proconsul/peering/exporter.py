@@ -114,7 +114,7 @@ class Exporter:
 
     def _is_current_peering(self) -> bool:
         row = self._store.peerings.get(self._peering.name).value
-        return row is not None and row.id == self._peering.id and not row.has_ended
+        return row is not None and row.id == self._peering.id and row.is_live
 
     def _refresh(self) -> Steps[None]:
         """Marks the services that have changed. Only a new config entry makes it look at all of them."""

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.catalog.types import Locality
@@ -211,6 +211,7 @@ class Management:
         addresses, remote = token.server_addresses, token.remote
         if known and known.peer_id == token.peer_id and self._tracker.status(known.id).is_connected:
             addresses = known.peer_server_addresses or addresses  # the stream has later ones
+        place = p.RemoteLocality(*astuple(remote.locality)) if remote.locality else None
         return p.Peering(
             id=known.id if known else str(uuid.uuid4()),
             name=request.peer_name,
@@ -221,7 +222,7 @@ class Management:
             peer_server_name=token.server_name,
             peer_server_addresses=addresses,
             manual_server_addresses=token.manual_server_addresses,
-            remote=p.RemoteInfo(remote.partition, remote.datacenter, remote.locality),
+            remote=p.RemoteInfo(remote.partition, remote.datacenter, place),
         )
 
     async def _undo(self, attempt: p.Peering, known: p.Peering | None) -> None:
@@ -243,6 +244,8 @@ class Management:
         refusal = f"cannot create peering with name: {quote(name)}; "
         if peering and peering.has_ended:
             raise DomainError(refusal + "the previous one is still being deleted, try again later")
+        if peering and not peering.is_live:
+            raise DomainError(refusal + "the present one has an unknown state, delete it first")
         if peering and peering.is_dialer != is_dialer:
             raise DomainError(
                 refusal + "there is an existing peering expecting to be dialed"

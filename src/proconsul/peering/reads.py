@@ -69,7 +69,7 @@ class ProxyReads:
                     create_index=row.create_index,
                 )
                 for row in rows
-                if row.is_dialer and not row.has_ended
+                if row.is_dialer and row.is_live
             ]
             return pr.IndexedPeerings(peerings=reduced)
 

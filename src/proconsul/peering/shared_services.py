@@ -64,7 +64,7 @@ class SharedServices:
         def query(_: AclFilter) -> Steps[QueryResult[pr.IndexedImports]]:
             index, peerings, watch = self._store.peerings.all()
             found = set[tuple[str, str]]()
-            for peer in (row.name for row in peerings if not row.has_ended):
+            for peer in (row.name for row in peerings if row.is_live):
                 dump = yield from self._store.catalog_of(peer).service_dump()
                 index, watch = max(index, dump.index), watch.merged(dump.watch)
                 for row in (instance.service for instance in dump.value):

@@ -123,7 +123,7 @@ class StreamTracker:
     def state(self, peering: p.Peering) -> str:
         """Returns the state that users see."""
         status = self.status(peering.id)
-        if peering.has_ended or not (status.is_connected or status.failure):
+        if not peering.is_live or not (status.is_connected or status.failure):
             return peering.state
         return p.ACTIVE if status.is_connected else p.FAILING
 

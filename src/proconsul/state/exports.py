@@ -82,7 +82,7 @@ class ExportQueries:
         index, peering, watch = self._peerings.get(peer)
         entries_index, entry, entries_watch = self._entry()
         index, watch = max(index, entries_index), watch.merged(entries_watch)
-        is_active = peering is not None and not peering.has_ended
+        is_active = peering is not None and peering.is_live
         names = entry.names_for(peering.name) if entry and peering and is_active else set()
         if not names:
             return QueryResult(index, Exports([], {}), watch)

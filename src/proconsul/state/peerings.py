@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain.base import GoStruct, is_nil
+from proconsul.domain.base import GoStruct, bytes_of
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
 from proconsul.state.errors import StateError
@@ -21,6 +22,7 @@ from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 from proconsul.wire import msgpack
+from proconsul.wire.gotime import encode_time
 
 T = TypeVar("T")
 
@@ -30,6 +32,8 @@ ROW_TYPES: dict[MessageType, type[p.Peering | p.TrustBundle | p.Secrets]] = {
     MessageType.PEERING_SECRETS_WRITE: p.Secrets,
 }
 """The records of snapshots. Each is protobuf in a byte field of msgpack."""
+_NO_TIME = (b"", encode_time(0))
+"""Consul takes an empty `Timestamp` for a missing one."""
 _STREAMS = "peer-streams"
 _DELETING = "cannot write to peering that is marked for deletion"
 
@@ -65,7 +69,7 @@ def _write(tx: Transaction, request: p.PeeringWriteRequest) -> None:
     old = tx.t.peerings.get(go_lower(new.name))
     if not (new.id and new.name):
         raise StateError(f"Missing Peering {'Name' if new.id else 'ID'}")
-    if (new.state == p.DELETING) == is_nil(new.raw_deleted_at):
+    if (new.state == p.DELETING) == (bytes_of(new.raw_deleted_at) in _NO_TIME):
         raise StateError("a peering has a deletion time exactly while it is being deleted")
     if old is None:
         require_uuid(new.id, "peering")
@@ -96,8 +100,9 @@ def _updated(old: p.Peering, new: p.Peering) -> p.Peering:
         return old
     if old.state == p.DELETING:
         raise StateError(_DELETING)
-    keeps_remote = _is_empty(new.remote) and not _is_empty(old.remote)
-    remote = old.remote if keeps_remote else new.remote
+    remote = new.remote
+    if old.remote and _is_empty(remote) and not _is_empty(old.remote):
+        remote = replace(old.remote, unknown=UNSET)  # Consul copies only the fields that it knows
     return replace(new, state=new.state or old.state, remote=remote, stream_status=None)
 
 
@@ -122,7 +127,7 @@ def _write_secrets(tx: Transaction, request: p.SecretsRequest) -> None:
     stream = row.stream or p.Secret()
     if request.generate:
         _require_unused(tx.t, step.secret)
-        row = replace(row, establishment=p.Secret(step.secret))
+        row = p.Secrets(peering.id, p.Secret(step.secret), row.stream)
     elif request.exchange:
         _require_unused(tx.t, step.pending_secret)
         if row.establishment is None:
@@ -133,7 +138,7 @@ def _write_secrets(tx: Transaction, request: p.SecretsRequest) -> None:
     elif request.promote and step.secret != stream.pending_secret:
         raise StateError("invalid pending stream secret")
     else:
-        row = replace(row, stream=p.Secret(step.secret))
+        row = p.Secrets(peering.id, row.establishment, p.Secret(step.secret))
     tx.put(tx.t.peering_secrets, uuid_key(peering.id), replace(row, peering_id=request.peering_id))
     tx.touch(PEERINGS)
 
@@ -253,20 +258,21 @@ class PeeringQueries:
         return _secrets(self._tables(), peering_id)
 
     def stream_secret(self, peering_id: str) -> str:
-        """Returns the secret with which a stream may run now, or "" if the peering has ended or has none."""
+        """Returns the secret with which a stream may run now, or "" unless a live peering has one."""
         row, stream = with_id(self._tables(), peering_id), self.secrets(peering_id).stream
-        return stream.secret if row and not row.has_ended and stream else ""
+        return stream.secret if row and row.is_live and stream else ""
 
     def bundles(self) -> QueryResult[list[p.TrustBundle]]:
-        """Returns the trust bundles of the peerings that have not ended, by name."""
+        """Returns the trust bundles of the live peerings, by name."""
         t = self._tables()
-        return self._result([t.trust_bundles[key] for key in active(t) if key in t.trust_bundles])
+        live = sorted(key for key, row in t.peerings.items() if row.is_live)
+        return self._result([t.trust_bundles[key] for key in live if key in t.trust_bundles])
 
     def bundle(self, name: str) -> QueryResult[p.TrustBundle | None]:
-        """Returns the trust bundle of a peering, unless that has ended."""
+        """Returns the trust bundle of a peering, if that is live."""
         t, key = self._tables(), go_lower(name)
-        is_active = key in t.peerings and not t.peerings[key].has_ended
-        return self._result(t.trust_bundles.get(key) if is_active else None)
+        is_live = key in t.peerings and t.peerings[key].is_live
+        return self._result(t.trust_bundles.get(key) if is_live else None)
 
     def streams_version(self) -> QueryResult[None]:
         """Returns the index and the watch for the status of streams, which is not in the tables."""

@@ -7,6 +7,7 @@ case, a `Duration` nanoseconds, and a `Timestamp` Go's binary form or RFC 3339.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -21,6 +22,8 @@ from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time, is_tim
 
 EMBEDDED = frozenset({"Indexes", "QueryMeta"})
 """Go embeds these structs, so msgpack has their fields in the enclosing row."""
+_OPEN_ENUMS = frozenset({"proconsul.peering.Peering.State"})
+"""These are stored, so a row has a value without a name as a decimal string. Other enums refuse it."""
 
 
 @cache
@@ -70,9 +73,11 @@ def row_of(message: Message) -> dict[str, Any]:
 
 def _value_of(field: FieldDescriptor, value: Any) -> Any:
     if enum := field.enum_type:
-        if value not in enum.values_by_number:
-            raise WireError(f"{value} is not a valid {enum.name}")
-        return enum.values_by_number[value].name.lower()
+        if value in enum.values_by_number:
+            return enum.values_by_number[value].name.lower()
+        if enum.full_name in _OPEN_ENUMS:
+            return str(value)
+        raise WireError(f"{value} is not a valid {enum.name}")
     try:
         match field.message_type and field.message_type.name:
             case None:
@@ -128,9 +133,12 @@ def _scalar(field: FieldDescriptor, value: Any) -> Any:
         case field.TYPE_INT64:
             return (value + 2**63) % 2**64 - 2**63
         case field.TYPE_ENUM if enum := field.enum_type:
-            if value not in [known.name.lower() for known in enum.values]:
-                raise WireError(f"{value!r} is not a valid {enum.name}")
-            return value.upper()
+            if value in [known.name.lower() for known in enum.values]:
+                return value.upper()
+            if enum.full_name in _OPEN_ENUMS:
+                with suppress(ValueError):
+                    return (int(value) + 2**31) % 2**32 - 2**31
+            raise WireError(f"{value!r} is not a valid {enum.name}")
         case _:
             return value
 

@@ -63,6 +63,36 @@ async def test_a_deletion_ends_the_stream_and_removes_the_data_on_both_sides(sid
         assert "consul_peering_healthy{" in other.server.metrics.prometheus()
 
 
+@pytest.mark.parametrize("side", [0, 1], ids=["acceptor", "dialer"])
+async def test_an_unknown_state_stops_the_stream_and_removes_nothing(side: int) -> None:
+    async with peered() as both:
+        site, other = both[side], both[1 - side]
+        await other.export("web")
+        await until(lambda: site.imported)
+        assert site.row
+        later = p.PeeringWriteRequest(replace(site.row, state="7"))
+        await site.server.context.apply(MessageType.PEERING_WRITE, later)
+        await until(lambda: not (site.status.is_connected or other.status.is_connected))
+        with pytest.raises(DomainError, match="unknown state"):
+            await site.token()
+        assert (await site.call("Peering.Read", name="peer")).peering.state == "7"
+        assert site.imported == ["web"]
+        await site.call("Peering.Delete", name="peer")
+        await until(lambda: site.row is None and not site.imported)
+
+
+async def test_the_acceptor_refuses_valid_secrets_in_an_unknown_state() -> None:
+    async with one_site() as site:
+        secret = await RawPeer(site, await site.token()).exchange()
+        peer = RawPeer(site, await site.token())
+        await rewrite(site, state="7")
+        with pytest.raises(GrpcError, match="invalid peering establishment secret"):
+            await peer.exchange()
+        with pytest.raises(GrpcError, match="cannot serve this now"):
+            async with peer.stream(secret):
+                pass
+
+
 async def test_the_stream_returns_after_the_routines_restart_and_after_a_new_token() -> None:
     async with peered() as (acceptor, dialer):
         for number, site in enumerate((acceptor, dialer)):

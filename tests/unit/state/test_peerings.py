@@ -8,14 +8,16 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.base import raw_bytes
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType as M
 from proconsul.domain.log.messages import encode_command
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.protobuf import decode_stored, encode_stored
-from proconsul.state.errors import FsmError
+from proconsul.state.peerings import dump
 from proconsul.util.errors import WireError
 from proconsul.wire.gotime import encode_time
+from proconsul.wire.msgpack import as_bytes, pack, unpack
 from tests.support.protobuf_wire import field
 from tests.support.state_support import World, refused
 
@@ -24,6 +26,7 @@ ACCEPTOR = p.Peering(ID, "east")
 DIALER = p.Peering(OTHER_ID, "west", peer_server_addresses=["192.0.2.1:8503"])
 DELETED = replace(ACCEPTOR, state=p.DELETING, raw_deleted_at=raw_bytes(encode_time(10**18)))
 BUNDLE = p.TrustBundle("east.consul", "east", root_pems=["root"])
+LATER = field(99, "later")
 
 
 def write(world: World, peering: p.Peering) -> Any:
@@ -115,9 +118,64 @@ def test_a_row_with_all_fields_survives_protobuf() -> None:
     assert decode_stored(encode_stored(row), p.Peering) == row
 
 
-def test_an_unknown_field_is_skipped_but_an_unknown_state_stops_the_server() -> None:
-    fsm, row = World().fsm, field(1, ID) + field(2, "east")
-    fsm.apply(1, bytes([M.PEERING_WRITE]) + field(1, row + field(99, "later")))
-    assert fsm.store.peerings.get("east").value
-    with pytest.raises(FsmError, match="7 is not a valid State"):  # it might mean "no access"
-        fsm.apply(2, bytes([M.PEERING_WRITE]) + field(1, row + field(6, 7)))
+def stored(world: World) -> list[bytes]:
+    """Returns the rows in a snapshot that was taken after a restore."""
+    world.fsm.restore(list(world.fsm.snapshot()))
+    return [as_bytes(unpack(record)) for _, record in dump(world.fsm.store.tables)]
+
+
+def log(world: World, type_: M, row: bytes) -> None:
+    world.index += 1
+    assert world.fsm.apply(world.index, bytes([type_]) + field(1, row)) is None
+
+
+def test_a_stored_row_keeps_unknown_fields_and_empty_messages() -> None:
+    world, known = World(), field(1, ID) + field(2, "east") + field(4, b"")
+    remote = field(17, field(2, "dc9") + field(3, field(1, "eu") + field(98, 1)) + field(97, 2))
+    log(world, M.PEERING_WRITE, known + remote + LATER)
+    indexes = field(11, world.index) + field(12, world.index)
+    assert stored(world) == [known + field(6, 1) + indexes + remote + LATER]
+
+
+def test_a_stored_row_does_not_depend_on_the_order_of_its_map() -> None:
+    def row_with(keys: str) -> list[bytes]:
+        world, meta = World(), (field(5, field(1, key) + field(2, "v")) for key in keys)
+        log(world, M.PEERING_WRITE, field(1, ID) + field(2, "east") + b"".join(meta))
+        return stored(world)
+
+    assert row_with("zamq") == row_with("qmza")
+
+
+def test_unknown_fields_survive_the_changes_of_a_row() -> None:
+    world = World()
+    log(world, M.PEERING_WRITE, field(1, ID) + field(2, "east") + LATER)
+    log(world, M.PEERING_TRUST_BUNDLE_WRITE, field(2, "east") + field(4, "root") + LATER)
+    write(world, replace(world.fsm.store.tables.peerings["east"], meta={"a": "b"}))
+    world.command(M.PEERING_TERMINATE, p.TerminateRequest(ID))
+    assert [row.endswith(LATER) for row in stored(world)] == [True, True]
+
+
+def test_a_secret_keeps_its_unknown_fields_until_it_is_replaced(world: World) -> None:
+    stream = field(3, field(1, STREAM) + LATER)
+    row = field(1, ID) + field(2, field(1, TOKEN) + LATER) + stream + LATER
+    world.fsm.restore([*world.fsm.snapshot(), bytes([M.PEERING_SECRETS_WRITE]) + pack(row)])
+    assert stored(world)[-1] == row
+    secrets(world, generate=p.Secret(NEXT))
+    assert stored(world)[-1] == field(1, ID) + field(2, field(1, NEXT)) + stream
+
+
+@pytest.mark.parametrize("number", [7, -1])
+def test_an_unknown_state_is_stored_and_gives_no_access(world: World, number: int) -> None:
+    secrets(world, exchange=p.Secret(TOKEN, STREAM))
+    secrets(world, promote=p.Secret(STREAM))
+    row = field(1, ID) + field(2, "east") + field(6, number)
+    log(world, M.PEERING_WRITE, row)
+    assert stored(world)[0].startswith(row)
+    peerings = world.fsm.store.peerings
+    assert json_view(peerings.get("east").value)["State"] == "UNDEFINED"
+    assert not peerings.stream_secret(ID)
+    assert (peerings.bundle("east").value, peerings.bundles().value) == (None, [])
+
+    write(world, replace(ACCEPTOR, state=p.PENDING))
+    assert peerings.stream_secret(ID) == STREAM
+    assert peerings.bundle("east").value

@@ -53,6 +53,7 @@ from proconsul.util.gocase import go_lower
 _STOP_CALLS = {
     Finding.DELETING,
     Finding.TERMINATED,
+    Finding.UNKNOWN_STATE,
     Finding.BUNDLE_MISSING,
     Finding.BUNDLE_EXPIRED,
     Finding.BUNDLE_REFUSED,

@@ -6,12 +6,11 @@ peering are a row of their own, which no request can read.
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, UnsetType, field
 
 from proconsul.domain.base import NIL, GoStruct, Uint64
-from proconsul.domain.catalog.types import Locality
 from proconsul.domain.codec.json_view import optional_time
 from proconsul.domain.fields import Tag, ToJson
 
@@ -19,6 +18,22 @@ PENDING, ESTABLISHING, ACTIVE, FAILING = "pending", "establishing", "active", "f
 """Only the first two are stored. The leader derives the others from the stream."""
 DELETING, TERMINATED = "deleting", "terminated"
 """We have deleted the peering, or the peer has. A terminated peering stays until we delete it too."""
+_LIVE = frozenset({"", PENDING, ESTABLISHING, ACTIVE, FAILING})
+
+UnknownFields: TypeAlias = Annotated[bytes | UnsetType, Tag.NO_JSON]
+"""The fields that a later version wrote and our schema lacks, as protobuf. They have no effect here."""
+
+
+def _state_name(state: str) -> str:
+    return state.upper() if state.isalpha() else "UNDEFINED"
+
+
+class RemoteLocality(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    region: str = ""
+    zone: str = ""
+    unknown: UnknownFields = UNSET
 
 
 class RemoteInfo(GoStruct, frozen=True, gc=False):
@@ -26,7 +41,8 @@ class RemoteInfo(GoStruct, frozen=True, gc=False):
 
     partition: str = ""
     datacenter: str = ""
-    locality: Annotated[Locality | None, Tag.OMIT_EMPTY] = None
+    locality: Annotated[RemoteLocality | None, Tag.OMIT_EMPTY] = None
+    unknown: UnknownFields = UNSET
 
 
 class StreamStatus(GoStruct, frozen=True, gc=False):
@@ -50,7 +66,8 @@ class Peering(GoStruct, frozen=True, gc=False):
     partition: str = ""
     raw_deleted_at: Raw = NIL
     meta: dict[str, str] | None = None
-    state: Annotated[str, Tag.KEEP_EMPTY, ToJson(lambda state: state.upper() or "UNDEFINED")] = ""
+    state: Annotated[str, Tag.KEEP_EMPTY, ToJson(_state_name)] = ""
+    """A state that only a later version knows is its number, such as "7"."""
     peer_id: str = ""
     """The ID of the acceptor's row. Only the dialer has it."""
     peer_ca_pems: list[str] | None = None
@@ -63,6 +80,7 @@ class Peering(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
     remote: Annotated[RemoteInfo | None, Tag.KEEP_EMPTY] = None
+    unknown: UnknownFields = UNSET
 
     @property
     def addresses(self) -> list[str]:
@@ -75,8 +93,13 @@ class Peering(GoStruct, frozen=True, gc=False):
 
     @property
     def has_ended(self) -> bool:
-        """True if either side has deleted the peering. The peer then has no access."""
+        """True if either side has deleted the peering. Its secrets and imports are then removed."""
         return self.state in {DELETING, TERMINATED}
+
+    @property
+    def is_live(self) -> bool:
+        """True if the peer may have access. An unknown state denies it, but does not end the peering."""
+        return self.state in _LIVE
 
 
 class TrustBundle(GoStruct, frozen=True, gc=False):
@@ -89,6 +112,7 @@ class TrustBundle(GoStruct, frozen=True, gc=False):
     exported_partition: str = ""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    unknown: UnknownFields = UNSET
 
 
 class Secret(GoStruct, frozen=True, gc=False):
@@ -96,6 +120,7 @@ class Secret(GoStruct, frozen=True, gc=False):
 
     secret: str = ""
     pending_secret: str = ""
+    unknown: UnknownFields = UNSET
 
 
 class Secrets(GoStruct, frozen=True, gc=False):
@@ -105,6 +130,7 @@ class Secrets(GoStruct, frozen=True, gc=False):
     establishment: Secret | None = None
     """The secret in the token, until it is used."""
     stream: Secret | None = None
+    unknown: UnknownFields = UNSET
 
 
 class SecretsRequest(GoStruct, frozen=True, gc=False):

@@ -52,7 +52,7 @@ class DialedPeer(Struct, frozen=True):
 
 async def dialed_peers(query: ProxyQuery, gateway: str) -> list[DialedPeer]:
     """Returns the peers that our leader dials, oldest first."""
-    rows = [row for row in await _peerings(query, gateway) if row.is_dialer and not row.has_ended]
+    rows = [row for row in await _peerings(query, gateway) if row.is_dialer and row.is_live]
     rows.sort(key=attrgetter("create_index"))
     listed = {row.name: _endpoints(row.addresses) for row in rows}
     query.wait_ns = imports.REFRESH_NS if imports.has_host_names(listed.values()) else WAIT_NS

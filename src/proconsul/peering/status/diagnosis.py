@@ -35,7 +35,7 @@ def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: S
     """Returns the row of a peering, whose health is `works` only if its stream is known to be connected."""
     peering, stream = connection.peering, connection.stream or StreamReport()
     problems = list(filter(None, [stream_problem(local, connection)]))
-    if not peering.has_ended:
+    if peering.is_live:
         problems += _of_trust(local, peering.name, trust, stream)
         problems += _of_refusals(peering.name, stream)
         problems += _of_exports(local, peering.name, services)

@@ -46,6 +46,7 @@ class Finding(StrEnum):
     CONNECTING = "connecting", STREAM, UNKNOWN
     DELETING = "deleting", STREAM, DEGRADED
     TERMINATED = "terminated", STREAM
+    UNKNOWN_STATE = "unknown-state", STREAM
     TOKEN_UNUSED = "token-unused", STREAM
     TOKEN_REFUSED = "token-refused", STREAM
     NOT_ESTABLISHED = "not-established", STREAM

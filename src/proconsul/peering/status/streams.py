@@ -55,6 +55,11 @@ def stream_problem(local: LocalSide, connection: Connection) -> PeerProblem | No
     if peering.state == TERMINATED:
         remedy = remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer)
         return Finding.TERMINATED.problem("the peer has deleted the peering", remedy)
+    if not peering.is_live:
+        return Finding.UNKNOWN_STATE.problem(
+            f"a later version gave the peering the state {peering.state}, so the peer has no access",
+            remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer),
+        )
     if stream is None:
         return Finding.UNCHECKED.problem(
             f"the leader of {here} did not report on the stream: there is none, or it runs Consul or"

@@ -120,6 +120,13 @@ def test_a_peering_that_has_ended_has_no_other_problem() -> None:
     assert side.causes() == "degraded deleting"
 
 
+def test_a_peering_in_an_unknown_state_fails() -> None:
+    side = Peered()
+    side.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(replace(side.row, state="7")))
+    assert side.causes() == "fails unknown-state"
+    assert side.remedy().startswith("on a server of dc1, run `proconsul peering delete -name acme`")
+
+
 def test_a_stream_about_which_the_leader_is_silent_is_not_green() -> None:
     connection = facts.Connection(Peered().row, None, has_secret=True)
     row = diagnose(
