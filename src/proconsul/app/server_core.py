@@ -116,10 +116,13 @@ class ServerCore:
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
-        """Ask all datacenters how they are, for at most `STATUS_S`, and diagnose the peerings."""
+        """Ask all datacenters how they are, for at most `STATUS_S`, and then those with peers about them."""
         report: FederationStatus
         report, peering = await gather_in_order(
             self.server.status_reporter.report(token),
             self.server.peering_reporter.report(token, authorizer),
         )
-        return report.with_peering(peering)
+        others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
+        fetch = self.server.peering_reporter.report_of
+        remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))
+        return report.with_peering(peering, *remote)

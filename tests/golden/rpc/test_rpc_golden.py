@@ -37,6 +37,7 @@ ELSEWHERE = {
     "Status.Inspect",
     "Internal.PeerStreams",
     "Internal.PeeringStatus",
+    "Internal.UnfilteredPeeringStatus",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
     "Catalog.VirtualIPForService",

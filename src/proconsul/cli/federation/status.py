@@ -91,11 +91,12 @@ def render(report: FederationStatus) -> Iterator[str]:
 
 
 def _peers(report: PeeringReport) -> Iterator[str]:
-    head = ["Peer", "Works", "Our role", "Stream", "Imported", "Exported"]
+    head = ["Peer", "Datacenter", "Works", "Our role", "Stream", "Imported", "Exported"]
     verdicts = {"works": "yes", DEGRADED: "with warnings", "fails": "NO"}
     rows = [
         [
             printable(peer.name),
+            peer.datacenter,
             verdicts.get(peer.health, "UNKNOWN"),
             peer.role,
             ("up" if peer.connected else "down" if peer.health == "fails" else _DASH)
@@ -107,7 +108,7 @@ def _peers(report: PeeringReport) -> Iterator[str]:
     ]
     if rows:
         yield f"\n{columnize([head, *rows])}"
-    groups = [(f"Peer {peer.name}", peer.problems) for peer in report.peers]
+    groups = [(peer.title, peer.problems) for peer in report.peers]
     for title, problems in (*groups, ("Peering", report.problems)):
         if problems:
             yield f"\n{printable(title)}:"

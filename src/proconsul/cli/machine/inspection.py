@@ -341,7 +341,7 @@ class Inspection:
 
 def peer_finding(peer: PeerRow) -> Finding:
     """Returns the row of a peering with its first fault. A warning is shown, but needs no remedy."""
-    subject = f"Peer {peer.name}"
+    subject = peer.title
     if fault := next((row for row in peer.problems if row.health != DEGRADED), None):
         return Finding(subject, fault.reason, fault.remedy)
     states = ["works"] if peer.connected else []

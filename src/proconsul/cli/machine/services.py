@@ -7,12 +7,13 @@ import re
 import shlex
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.cli.client import ApiError
+from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import command, out
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.machine import definition, service_tokens, sidecar
@@ -153,12 +154,8 @@ def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
         raise CommandError(
             f"The port {wanted.port} is the agent's own: give that of the application"
         )
-    for row in (row for row in wanted.upstreams if row.datacenter):
-        if row.datacenter not in machine.agent(AgentTokenKind.DNS).get("/v1/catalog/datacenters"):
-            out(
-                f"==> Warning: there is no datacenter {row.datacenter} yet."
-                f" For a peer, write {row.label}.peer"
-            )
+    for row in wanted.upstreams:
+        _warn_of_unknown_place(machine.agent(AgentTokenKind.DNS), row)
     others = machine.agent(AgentTokenKind.DNS).get("/v1/agent/services")
     own = [others.pop(service_id, None) for service_id in (name, name + SIDECAR_SUFFIX)]
     if any(own) and not (old or sidecar.token_path(machine, name).exists()):
@@ -168,6 +165,21 @@ def _plan(machine: Installed, name: str, parsed: Parsed) -> Definition:
     first, last = ports.sidecar_range
     service = wanted.with_ports(old, definition.ports_of(others.values()), range(first, last + 1))
     return replace(service, token=old.token if old else "")
+
+
+def _warn_of_unknown_place(agent: Client, row: Upstream) -> None:
+    """A machine's tokens may read the imported services, but not the peerings."""
+    if row.datacenter and row.datacenter not in agent.get("/v1/catalog/datacenters"):
+        out(
+            f"==> Warning: there is no datacenter {row.datacenter} yet."
+            f" For a peer, write {row.label}.peer"
+        )
+    with suppress(ApiError):  # older servers lack peering
+        if row.peer and not agent.get("/v1/catalog/services", {"peer": row.peer}):
+            out(
+                f"==> Warning: there is no peering {row.peer} yet, or nothing is imported from it."
+                " Check the name with `proconsul peering list`"
+            )
 
 
 def _from_flags(name: str, parsed: Parsed) -> Definition:

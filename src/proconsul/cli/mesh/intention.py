@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import json
+import re
 from datetime import UTC, datetime
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
+from proconsul.cli.peering import sources as peer_sources
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 from proconsul.domain.peering.report_names import split_imported_name
 
 _PATH = "/v1/connect/intentions"
+_DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
 
 
 def _part(row: dict[str, Any], side: str) -> str:
@@ -40,6 +43,24 @@ def _target(text: str, side: str) -> tuple[str, str]:
     return (namespace, name) if slash else ("", text)
 
 
+def _split_peer(text: str) -> tuple[str, str]:
+    """Returns the peer, which may be empty, and the rest of `[peer:PEER/][namespace/]name`."""
+    if not text.startswith("peer:"):
+        return "", text
+    peer, _, rest = text.removeprefix("peer:").partition("/")
+    if not (peer and rest):
+        raise CommandError(f"Error: {json.dumps(text)} must look like peer:PEER/SERVICE")
+    return peer, rest
+
+
+def _sides(source: str, destination: str) -> dict[str, Any]:
+    """Returns the fields of an intention that name its services."""
+    peer, source = _split_peer(source)
+    keys = "SourceNS", "SourceName", "DestinationNS", "DestinationName"
+    names = *_target(source, "source"), *_target(destination, "destination")
+    return dict(zip(keys, names, strict=True)) | ({"SourcePeer": peer} if peer else {})
+
+
 class Finder:
     """Finds intentions by their names in the list of all, since the API has no request for that."""
 
@@ -48,7 +69,7 @@ class Finder:
         self._all: list[dict[str, Any]] | None = None
 
     def find(self, source: str, to: str) -> dict[str, Any] | None:
-        wanted = source.removeprefix("default/"), to.removeprefix("default/")
+        wanted = _DEFAULT_NAMESPACE.sub(r"\1", source), to.removeprefix("default/")
         if self._all is None:
             self._all = self._client.get(_PATH) or []
         for row in self._all:
@@ -93,9 +114,10 @@ def _location(row: dict[str, Any]) -> tuple[str, dict[str, str]]:
 )
 def create(parsed: Parsed) -> None:
     """Allows or denies connections from the service SRC to the service DST. Either may
-    be * for all services.
+    be * for all services. A service of a cluster peer is written as peer:PEER/SRC.
 
     $ proconsul intention create web db
+    $ proconsul intention create peer:acme/web db
     $ proconsul intention create -deny '*' db
     $ proconsul intention create -file one.json two.json
     """
@@ -105,43 +127,33 @@ def create(parsed: Parsed) -> None:
     client = connect(parsed)
     finder = Finder(client)
     for row in wanted:
-        if parsed["replace"] and _replaced(client, finder, row):
+        if parsed["replace"] and not row.get("SourcePeer") and _replaced(client, finder, row):
             continue
         with error_prefix(f"Error creating intention {json.dumps(_describe(row))}"):
-            client.post(_PATH, json.dumps(row).encode())
+            if row.get("SourcePeer"):
+                peer_sources.add(client, row, may_replace=parsed["replace"])
+            else:
+                client.post(_PATH, json.dumps(row).encode())
         out(f"Created: {_describe(row)}")
 
 
 def _from_args(parsed: Parsed) -> dict[str, Any]:
     if len(parsed.args) != 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
-    action = "deny" if parsed["deny"] else "allow"
-    _refuse_peer(parsed.args[0], parsed.args[1], action)
-    source_namespace, source = _target(parsed.args[0], "source")
-    namespace, name = _target(parsed.args[1], "destination")
-    return {
-        "SourceNS": source_namespace,
-        "SourceName": source,
-        "DestinationNS": namespace,
-        "DestinationName": name,
+    _refuse_report_names(*parsed.args)
+    return _sides(*parsed.args) | {
         "SourceType": "consul",
-        "Action": action,
+        "Action": "deny" if parsed["deny"] else "allow",
         "Meta": pairs(parsed["meta"], "meta") or None,
     }
 
 
-def _refuse_peer(source: str, destination: str, action: str) -> None:
-    """The API for single intentions takes no peer, and would store `web.shop.peer` as a name of ours."""
+def _refuse_report_names(source: str, destination: str) -> None:
+    """The API would store `web.shop.peer` as the name of a service of ours."""
     name, peer = split_imported_name(source)
-    if source.startswith("peer:"):
-        peer, _, name = source.removeprefix("peer:").partition("/")
     if peer:
-        element = json.dumps({"Name": name, "Peer": peer, "Action": action})
-        raise CommandError(
-            f"Error: This command cannot name a peer. Add {element} to the Sources of the"
-            f" service-intentions entry {destination}, with `proconsul config write`."
-        )
-    if peer := split_imported_name(destination)[1]:
+        raise CommandError(f"Error: Write a service of a peer as peer:{peer}/{name}.")
+    if peer := split_imported_name(destination)[1] or _split_peer(destination)[0]:
         raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
 
 
@@ -180,6 +192,7 @@ def get(parsed: Parsed) -> None:
     """Shows one intention.
 
     $ proconsul intention get web db
+    $ proconsul intention get peer:acme/web db
     """
     client = connect(parsed)
     location = Finder(client).locate(parsed.args)
@@ -282,9 +295,15 @@ def delete(parsed: Parsed) -> None:
     """Deletes an intention.
 
     $ proconsul intention delete web db
+    $ proconsul intention delete peer:acme/web db
     """
     client = connect(parsed)
-    location = Finder(client).locate(parsed.args)
-    with error_prefix("Error reading the intention"):
-        client.delete(*location)
+    if len(parsed.args) == 2 and parsed.args[0].startswith("peer:"):
+        row = _sides(*parsed.args)
+        with error_prefix("Error deleting the intention"):
+            peer_sources.remove(client, row)
+    else:
+        location = Finder(client).locate(parsed.args)
+        with error_prefix("Error reading the intention"):
+            client.delete(*location)
     out("Intention deleted.")

@@ -76,7 +76,8 @@ class Facts:
     node: str = ""
     """The datacenter and the name of that agent. Without them, nothing is measured."""
     sidecars: Mapping[str, Authorizer | None] = field(default_factory=dict)
-    """The permissions of that agent's sidecars of the source, by their IDs; None for an unknown token."""
+    """The permissions of that agent's sidecars of the source, by their IDs; None for an unknown token.
+    For a call from a peer, they are the sidecars of the destination."""
     can_measure: bool = False
     """True once the servers' responses are complete, since they decide what is worth measuring."""
     misses: int = 0

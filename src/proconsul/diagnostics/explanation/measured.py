@@ -221,8 +221,7 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
                     "proxy-token",
                     f"The token of {row.service.id} is unknown, or may not read {target.service} and all "
                     "nodes, so the sidecar's endpoints may be old or missing.",
-                    f"Run `proconsul acl token create -service-identity {shlex.quote(call.source)}`, and "
-                    f"use that token on {facts.node} to register the service and to start its Envoy.",
+                    new_token_remedy(facts, call.source),
                 )
     addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
     if facts.home != call.datacenter:
@@ -234,6 +233,14 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     # The call does not need this port, and an application that only calls does not listen behind it.
     if hop and hop.cause not in ("", "not-connected", "connection-closed"):
         yield hop
+
+
+def new_token_remedy(facts: Facts, service: str) -> str:
+    """Returns the remedy for a sidecar on this agent's machine whose token lacks permissions."""
+    return (
+        f"Run `proconsul acl token create -service-identity {shlex.quote(service)}`, and "
+        f"use that token on {facts.node} to register the service and to start its Envoy."
+    )
 
 
 def _gateways(facts: Facts, datacenter: str) -> list[Address]:

@@ -19,12 +19,11 @@ from proconsul.diagnostics.explanation.instances import (
     count_healthy,
     own_gateways_hop,
 )
-from proconsul.diagnostics.explanation.measured import DIALS_MAX
+from proconsul.diagnostics.explanation.measured import DIALS_MAX, new_token_remedy
 from proconsul.diagnostics.explanation.report import Hop, Verdict
 from proconsul.domain.base import prepared
 from proconsul.domain.federation.remedies import (
     NO_HELP,
-    OUR_NAME,
     Remedy,
     investigate,
     provided,
@@ -70,6 +69,7 @@ def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
     hops = [peering, *([own_gateways_hop(facts)] if is_local else []), imported]
     if not gateways or any(hop.verdict is Verdict.FAILS for hop in hops):
         return hops
+    hops += _token_hops(facts, "source", facts.call.source, f"roots and the services of {peer}")
     hops += _unhealthy_hop(facts, target.service, peer)
     if facts.can_measure and facts.home == facts.call.datacenter:
         hops += _handshake_hop(facts, peer, gateways, is_local=is_local)
@@ -78,7 +78,7 @@ def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
 
 def peer_intention_hop(facts: Facts, service: str, peer: str) -> Hop:
     """Returns the hop of the peer's intentions, which are never known."""
-    allow = remedies.at_peer(peer, remedies.allow("", facts.call.source, OUR_NAME, service))
+    allow = remedies.allow_at_peer(peer, facts.call.source, service)
     return Hop("intention", peer_label(peer)).unknown(
         "peer-decides",
         f"The intentions of {peer} decide, and a peer does not show them.",
@@ -93,7 +93,20 @@ def hops_from_peer(facts: Facts, peer: str) -> list[Hop]:
     hops = [Hop("source", peer_label(peer)).works(reason), peering]
     if row and peering.verdict is not Verdict.FAILS:
         hops += _export_hop(facts, row), own_gateways_hop(facts)
+        hops += _token_hops(facts, "destination", facts.call.destination, f"roots of {peer}")
     return hops
+
+
+def _token_hops(facts: Facts, name: str, service: str, needed: str) -> Iterator[Hop]:
+    """Only the token of a service may read trust bundles. This agent knows those of its own sidecars."""
+    for proxy, authorizer in facts.sidecars.items() if facts.home == facts.call.datacenter else ():
+        if not (authorizer and authorizer.service_write(service)):
+            yield Hop(name, facts.home).unknown(
+                "proxy-token",
+                f"The token of {proxy} is unknown, or lacks service:write on {service}, so the "
+                f"sidecar's copy of the {needed} may be old or missing.",
+                new_token_remedy(facts, service),
+            )
 
 
 def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:

@@ -73,6 +73,8 @@ class DatacenterProbe(Probe, frozen=True):
     """Failures that calls get around."""
     via: str = ""
     """The relay that our gateways use for it now."""
+    has_peers: bool = False
+    """True if its servers have a report on peerings. That depends on the token, so it is fetched apart."""
 
     def outbound_faults(self) -> list[Probe]:
         """Returns what stops calls towards the datacenter."""
@@ -136,6 +138,7 @@ class Inspection(ReportRecord, frozen=True):
     beliefs: Beliefs
     is_leader: bool
     findings: tuple[Probe, ...]
+    has_peers: bool = False
 
 
 class RegisteredGateway(ReportRecord, frozen=True):

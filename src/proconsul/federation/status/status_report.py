@@ -28,7 +28,9 @@ from proconsul.federation.status.reports import (
 from proconsul.peering.status.report import PeeringReport
 
 _FIRST = ("datacenter", "node", "address")
-_OPTIONAL = frozenset({*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via"})
+_OPTIONAL = frozenset(
+    {*Probe.__struct_fields__, "gateway_of", "remote_gateways", "via", "has_peers"}
+)
 _IF_USED = "relays", "spokes", "peering", "peer"
 
 
@@ -123,10 +125,14 @@ class FederationStatus(Status, frozen=True, kw_only=True):
     remedies: tuple[Remedy, ...] = ()
     """The distinct remedies of all failures in the report."""
     peering: PeeringReport | None = None
-    """None if this datacenter neither has nor names peers."""
+    """The peers of all datacenters. None if no datacenter has or names any."""
 
-    def with_peering(self, peering: PeeringReport) -> FederationStatus:
+    def with_peering(self, *reports: PeeringReport) -> FederationStatus:
         """Returns the report with the peerings, whose warnings do not make it unhealthy."""
+        peering = PeeringReport(
+            tuple(peer for report in reports for peer in report.peers),
+            tuple(problem for report in reports for problem in report.problems),
+        )
         if peering == PeeringReport():
             return self
         faults = [problem.steps for problem in peering.faults()]

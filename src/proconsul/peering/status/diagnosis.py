@@ -54,6 +54,7 @@ def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: S
         exported=tuple(services.exported),
         bad_chains=services.bad_chains,
         problems=tuple(problems),
+        datacenter=local.datacenter,
     )
 
 

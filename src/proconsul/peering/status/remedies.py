@@ -64,6 +64,11 @@ def export(datacenter: str, service: str, peer: str) -> Remedy:
 
 
 def allow(datacenter: str, source: str, peer: str, service: str) -> Remedy:
-    """Returns the remedy that lets a peer's `source` call a service."""
-    element = {"Name": source, "Peer": peer, "Action": "allow"}
-    return (Step(Action.ADD_SOURCE, datacenter, argv=(service, json.dumps(element))),)
+    """Returns the remedy that lets a peer's `source` call our service."""
+    return run(datacenter, "intention", "create", "-replace", f"peer:{peer}/{source}", service)
+
+
+def allow_at_peer(peer: str, source: str, service: str) -> Remedy:
+    """Returns the remedy that lets our `source` call a peer's service. Consul has no command for it."""
+    element = {"Name": source, "Peer": OUR_NAME, "Action": "allow"}
+    return (Step(Action.ADD_SOURCE, argv=(service, json.dumps(element)), peer=peer),)

@@ -99,6 +99,12 @@ class PeerRow(ReportRecord, frozen=True):
     bad_chains: dict[str, str] = field(default_factory=dict)
     """The exported services whose discovery chain cannot be offered to a peer, with the reason."""
     problems: tuple[PeerProblem, ...] = ()
+    datacenter: str = ""
+    """The datacenter of ours that has the peering."""
+
+    @property
+    def title(self) -> str:
+        return f"Peer {self.name} of {self.datacenter}"
 
 
 class PeeringReport(ReportRecord, frozen=True):

@@ -1,4 +1,4 @@
-"""Makes the report on this datacenter's peerings. Any server can, but only the leader knows the streams."""
+"""Makes the report on a datacenter's peerings. Any server can, but only the leader knows the streams."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from contextlib import suppress
 import msgspec
 
 from proconsul.cluster.router import Router
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.base import decode, encode, prepared
-from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.errors import NoLeaderError, PermissionDeniedError, UnknownServerError
+from proconsul.domain.federation.remedies import Remedy, investigate, look_there
 from proconsul.domain.federation.states import InspectRequest, ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries.exported_services import (
@@ -27,6 +28,7 @@ from proconsul.peering.status.diagnosis import diagnose, same_identities, unknow
 from proconsul.peering.status.report import Finding, PeeringReport
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
+from proconsul.rpc.dialer import HopError
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
@@ -38,6 +40,8 @@ from proconsul.util.steps import Steps
 
 LEADER_S = 1.5
 """How long a follower waits for the leader. `mesh why` waits 2 s for the whole report."""
+REMOTE_S = 4.0
+"""How long `federation status` waits for another datacenter's report, after its probes."""
 _NEEDS = 'the token needs peering = "read"'
 
 Streams = dict[str, facts.StreamReport]
@@ -57,11 +61,32 @@ class PeeringReporter:
         """Returns the report. `authorizer` decides what it shows, and `token` is for a leader of Consul."""
         has_peerings = bool(self._store.peerings.all().value)
         if not authorizer.peering_read():
-            remedy = investigate("ask again with such a token")
-            problem = Finding.UNCHECKED.problem(f"peerings were not checked: {_NEEDS}", remedy)
-            return PeeringReport(problems=(problem,) if has_peerings else ())
+            return _denied(self._context.datacenter, _NEEDS) if has_peerings else PeeringReport()
         streams = has_peerings and (await self.streams() or await self._listed_streams(token))
         return await run_steps(self._diagnose(streams or {}, authorizer))
+
+    async def report_of(self, datacenter: str, token: str, authorizer: Authorizer) -> PeeringReport:
+        """Returns the report of another datacenter, or one that says why its peerings were not checked."""
+        if not authorizer.peering_read():
+            return _denied(datacenter, _NEEDS)
+        method = methods.INTERNAL_PEERING_STATUS
+        if self._routes.is_local_token(token):
+            return _denied(datacenter, f"{_NEEDS}, and must not be local")
+        if authorizer is EVERYTHING and self._context.config.acl.enabled:  # the recovery token
+            method, token = methods.INTERNAL_UNFILTERED_PEERING_STATUS, ""
+        request = encode(DCSpecificRequest(datacenter=datacenter, token=token))
+        deadline = asyncio.get_running_loop().time() + REMOTE_S
+        failure: Exception = UnknownServerError(f" in {datacenter}")
+        for server in filter(_reports, self._router.servers(datacenter)):
+            try:
+                body = await self._routes.send(server.destination, method.name, request, deadline)
+                document = decode(body, ServerReport).document
+                return msgspec.json.decode(document, type=prepared(PeeringReport))
+            except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:
+                failure = error
+                if not isinstance(error, HopError):
+                    break
+        return _unchecked(datacenter, str(failure) or "timeout", look_there(datacenter))
 
     async def streams(self, *, is_quiet: bool = False) -> Streams:
         """Returns the leader's records, or none if it does not report. Quiet ones lack the services."""
@@ -69,7 +94,7 @@ class PeeringReporter:
             return self._own_streams(is_quiet=is_quiet)
         leader = self._routes.leader()
         meta = leader and self._router.server_at(leader.datacenter, leader.address)
-        if leader and meta and meta.has(Capability.REPORTS) and meta.has(Capability.PEERING):
+        if leader and meta and _reports(meta):
             request = methods.INTERNAL_PEER_STREAMS.name, encode(InspectRequest(is_quiet))
             deadline = asyncio.get_running_loop().time() + LEADER_S
             with suppress(ProconsulError, TimeoutError, msgspec.DecodeError):
@@ -133,12 +158,15 @@ class PeeringReporter:
         return PeeringReport(tuple(rows), problems)
 
     def subsystem(self) -> Subsystem:
-        """Returns the endpoint for agents, and the one with which followers ask the leader."""
+        """Returns the endpoint for agents, and those for other servers."""
 
         async def status(request: DCSpecificRequest, call: Call) -> ServerReport:
             if not call.authorizer.peering_read():
                 raise PermissionDeniedError(_NEEDS)
             return ServerReport(to_json(await self.report(request.token, call.authorizer)).decode())
+
+        async def unfiltered(_request: DCSpecificRequest, _call: Call) -> ServerReport:
+            return ServerReport(to_json(await self.report("", EVERYTHING)).decode())
 
         async def streams(request: InspectRequest, _call: Call) -> ServerReport:  # noqa: ASYNC124 - as all handlers
             if not self._context.is_leader:
@@ -148,6 +176,25 @@ class PeeringReporter:
         return Subsystem(
             [
                 Endpoint(methods.INTERNAL_PEERING_STATUS, Cost.ROWS, status),
+                Endpoint(
+                    methods.INTERNAL_UNFILTERED_PEERING_STATUS,
+                    Cost.ROWS,
+                    unfiltered,
+                    needs_token=False,
+                ),
                 Endpoint(methods.INTERNAL_PEER_STREAMS, Cost.ROWS, streams, needs_token=False),
             ]
         )
+
+
+def _reports(server: ServerMeta) -> bool:
+    return server.has(Capability.REPORTS) and server.has(Capability.PEERING)
+
+
+def _denied(datacenter: str, reason: str) -> PeeringReport:
+    return _unchecked(datacenter, reason, investigate("ask again with such a token"))
+
+
+def _unchecked(datacenter: str, reason: str, remedy: Remedy) -> PeeringReport:
+    reason = f"the peerings of {datacenter} were not checked: {reason}"
+    return PeeringReport(problems=(Finding.UNCHECKED.problem(reason, remedy),))

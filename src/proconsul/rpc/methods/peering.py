@@ -31,9 +31,12 @@ INTERNAL_EXPORTED_TO_PEER = Method("Internal.ExportedServicesForPeer",
 INTERNAL_LIST_EXPORTS = Method("Internal.ListExports", o.DCSpecificRequest, pr.IndexedExports)
 INTERNAL_LIST_IMPORTS = Method("Internal.ListImports", o.DCSpecificRequest, pr.IndexedImports)
 
-# Consul has neither. Any server diagnoses the peerings, and asks the leader only about the streams.
+# Consul has none of these. Any server diagnoses the peerings, and asks the leader only about the streams.
 INTERNAL_PEERING_STATUS = Method("Internal.PeeringStatus", o.DCSpecificRequest, ServerReport,
     Routing.DATACENTER, is_synchronous=False)
+# The same for a server's recovery token, which no other server can check.
+INTERNAL_UNFILTERED_PEERING_STATUS = Method("Internal.UnfilteredPeeringStatus",
+    o.DCSpecificRequest, ServerReport, Routing.HERE, access=Access.SERVERS, is_synchronous=False)
 INTERNAL_PEER_STREAMS = Method("Internal.PeerStreams", InspectRequest, ServerReport, Routing.HERE,
     access=Access.SERVERS, is_rate_limited=False)
 

@@ -36,8 +36,10 @@ def test_a_token_is_read_from_a_file_and_sent_to_the_chosen_datacenter(
 @pytest.mark.parametrize(
     ("names", "advice"),
     [
-        ("peer:acme/web api", '{"Name": "web", "Peer": "acme", "Action": "deny"}'),
-        ("web.acme.peer api", '{"Name": "web", "Peer": "acme", "Action": "deny"}'),
+        ("web.acme.peer api", "peer:acme/web"),
+        ("peer:acme api", "must look like peer:PEER/SERVICE"),
+        ("peer:/web api", "must look like peer:PEER/SERVICE"),
+        ("web peer:acme/api", "Only the intentions of acme decide"),
         ("web api.acme.peer", "Only the intentions of acme decide"),
     ],
 )
@@ -47,6 +49,35 @@ def test_an_intention_is_not_created_under_the_name_that_reports_give_a_peers_se
     assert main(["intention", "create", "-deny", *names.split()]) == 1
     assert advice in capsys.readouterr().err
     assert not agent.requests
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("create peer:other/web api", "changed meanwhile"),
+        ("create peer:ACME/web api", "exists already"),
+        ("create -meta a=b peer:other/web api", "cannot have metadata"),
+        ("create peer:other/team/web api", "need Consul Enterprise"),
+        ("delete peer:other/web api", "does not exist"),
+        ("delete peer:acme/web api", "would lose its JWT"),
+    ],
+)
+def test_an_intention_for_a_peer_is_not_written_if_something_would_be_lost(
+    agent: Agent, capsys: Output, line: str, error: str
+) -> None:
+    source, jwt = {"Name": "web", "Peer": "acme", "Action": "allow"}, {"Providers": [{"Name": "p"}]}
+    agent.responses = {
+        "/v1/agent/self": (403, "Permission denied"),
+        "/v1/config/service-intentions/api": (
+            200,
+            {"Sources": [source], "JWT": jwt, "ModifyIndex": 7},
+        ),
+        "/v1/config": (200, False),
+    }
+    assert main(["intention", *line.split()]) == 1
+    assert error in capsys.readouterr().err
+    writes = [target for method, target, _, _ in agent.requests if method != "GET"]
+    assert writes == (["/v1/config?cas=7"] if error == "changed meanwhile" else [])
 
 
 def test_an_export_keeps_the_other_consumers_and_detects_a_concurrent_change(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import product
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.diagnostics.explanation import collector, facts
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.log.messages import MessageType
@@ -32,6 +34,7 @@ class Mesh(Peered):
 
     def __init__(self) -> None:
         self.both, self.home = TwoDatacenters(), ""
+        self.sidecars: dict[str, Authorizer | None] = {}
         super().__init__(self.both.dc1)
         self.server.sidecar("web", to_api(destination_peer="acme"))
         self.server.sidecar("api")
@@ -39,7 +42,12 @@ class Mesh(Peered):
     def why(self, **peers: str) -> Report:
         call = facts.MeshCall("web", "api", "dc1", **peers)
         known = facts.Facts(
-            call, self.server.authorizer, default_allows=False, now=NOW, home=self.home
+            call,
+            self.server.authorizer,
+            default_allows=False,
+            now=NOW,
+            home=self.home,
+            sidecars=self.sidecars,
         )
         report = run_blocking(collector.explain(known, "secret", self.both.rpc))
         assert not known.missing
@@ -70,6 +78,27 @@ def test_a_call_to_a_peer_needs_its_export_its_gateway_and_its_intention(mesh: M
     assert mesh.outcome() == mesh.outcome(upstream_peer="acme") == AT_BEST
     assert '{"Name": "web", "Peer": "<its name for us>", "Action": "allow"}' in mesh.remedy_of()
     assert [path.target for path in mesh.why().paths] == ["api of the peer acme"]
+
+
+@pytest.mark.parametrize(
+    ("peers", "hop", "service"),
+    [({"upstream_peer": "acme"}, "source", "web"), ({"source_peer": "acme"}, "destination", "api")],
+)
+def test_a_sidecar_reads_the_roots_of_a_peer_only_with_the_token_of_its_service(
+    mesh: Mesh, peers: dict[str, str], hop: str, service: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collector, "shake_hands", AsyncMock(return_value=(Reach.VERIFIED, "")))
+    mesh.imports("api")
+    mesh.gateway()
+    mesh.export("api")
+    mesh.intend("api", ("web", "acme", "allow"))
+    mesh.home = "dc1"
+    for authorizer in (None, authorizer_for('service_prefix "" { policy = "read" }')):
+        mesh.sidecars = {"proxy": authorizer}
+        assert mesh.outcome(**peers) == f"unknown at {hop}: proxy-token"
+        assert f"acl token create -service-identity {service}" in mesh.remedy_of(**peers)
+    mesh.sidecars = {"proxy": authorizer_for(f'service "{service}" {{ policy = "write" }}')}
+    assert "proxy-token" not in mesh.outcome(**peers)
 
 
 def test_the_mode_local_needs_our_gateway(mesh: Mesh) -> None:
@@ -132,9 +161,7 @@ def test_a_call_from_a_peer_needs_an_export_our_gateway_and_an_intention_with_pe
     assert mesh.outcome(source_peer="acme") == "fails at local-gateway: no-gateway"
     mesh.gateway()
     assert mesh.outcome(source_peer="acme") == "fails at intention: denied-by-default"
-    assert '{"Name": "web", "Peer": "acme", "Action": "allow"}' in mesh.remedy_of(
-        source_peer="acme"
-    )
+    assert "intention create -replace peer:acme/web api" in mesh.remedy_of(source_peer="acme")
     mesh.intend("api", ("web", "", "deny"), ("web", "acme", "allow"))
     mesh.server.sidecar("web", status="critical")
     assert mesh.outcome(source_peer="acme") == "works"

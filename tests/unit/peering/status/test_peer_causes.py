@@ -176,7 +176,7 @@ def test_an_exported_service_needs_a_gateway_and_an_intention_for_the_peer() -> 
     assert side.causes() == "fails no-gateway no-intention"
     side.gateway()
     assert side.causes() == "degraded no-intention"
-    assert '{"Name": "<its service>", "Peer": "acme", "Action": "allow"}' in side.remedy()
+    assert "intention create -replace 'peer:acme/<its service>' api" in side.remedy()
     assert HEALTHY.with_peering(side.report()).healthy
     side.intend("api", ("*", "", "allow"), ("web", "other", "allow"), ("web", "acme", "deny"))
     assert side.causes() == "degraded no-intention"

@@ -13,6 +13,7 @@ from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.remedies import NO_HELP, Action, Step, provided, wait
 from proconsul.domain.federation.states import addresses, usable
+from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
 from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.health.findings import Finding
 from proconsul.federation.status.health.roll_call import roll_call
@@ -60,7 +61,9 @@ class Inspector:
                 self._machines(is_quiet), self._replication(is_quiet)
             )
             found += (*self._authorities(), *replication, *machines)
-        return Inspection(self.beliefs(), is_leader, tuple(found))
+        exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
+        has_peers = bool(context.store.peerings.all().value or exports)
+        return Inspection(self.beliefs(), is_leader, tuple(found), has_peers)
 
     def beliefs(self) -> Beliefs:
         """Returns what this server would act on."""

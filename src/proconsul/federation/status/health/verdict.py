@@ -86,7 +86,8 @@ def with_findings(
     moved = next((found for found in findings if found.cause == Finding.GATEWAYS_DIFFER), None)
     if moved and any(dials_old_address(found.beliefs, ours) for found in inspections):
         row = replace(row, problems=tuple(_explained(problem, moved) for problem in row.problems))
-    return replace(row, findings=tuple(findings))
+    has_peers = any(found.has_peers for found in inspections)
+    return replace(row, findings=tuple(findings), has_peers=has_peers)
 
 
 def _findings(

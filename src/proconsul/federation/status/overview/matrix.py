@@ -156,6 +156,7 @@ def _datacenter(
         replication=replication,
         last_seen=rfc3339(last_seen),
         last_seen_seconds=max(0, int(now - last_seen)) if last_seen else None,
+        has_peers=bool(probe and probe.has_peers),
     )
 
 
@@ -218,7 +219,7 @@ def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> 
         *datacenter.servers,
         *datacenter.gateways,
     ]
-    yield datacenter.name, datacenter.view, datacenter.leader
+    yield datacenter.name, datacenter.view, datacenter.leader, datacenter.has_peers
     yield from ((member.node, member.address) for member in members)
     yield from ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
     yield from (link.via for link in links)

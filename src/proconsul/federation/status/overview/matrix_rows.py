@@ -70,6 +70,7 @@ class Datacenter(MatrixRow, frozen=True):
     replication: list[MatrixReplication]
     last_seen: str | None = None
     last_seen_seconds: int | None = None
+    has_peers: bool = False
 
 
 def is_cut(probe: DatacenterProbe) -> bool:

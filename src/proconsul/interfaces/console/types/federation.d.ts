@@ -34,6 +34,7 @@ export interface Datacenter extends Finding {
   Servers: Member[];
   Gateways: Member[];
   Replication: Replication[];
+  HasPeers: boolean;
 }
 
 export interface Link extends Finding {

@@ -35,12 +35,15 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     if max(map(len, call)) > NAME_CHARS_MAX:
         raise refused(f"a name has more than {NAME_CHARS_MAX} characters")
     token = api.token(req)
-    facts = await facts_of(api, token, call.source)
+    facts = await facts_of(api, token, call.destination if call.source_peer else call.source)
     return api.json(req, await explain(facts(call), token, api.agent.rpc))
 
 
-async def facts_of(api: HttpApi, token: str, source: str) -> Callable[[MeshCall], Facts]:
-    """Returns a function that makes the first facts about a call: permissions, default policy and time."""
+async def facts_of(api: HttpApi, token: str, service: str) -> Callable[[MeshCall], Facts]:
+    """Returns a function that makes the first facts about a call: permissions, default policy and time.
+
+    `service` is our end of the call, whose sidecars' tokens are checked.
+    """
     from proconsul.diagnostics.explanation.facts import Facts
 
     await api.agent.require_verifiable(token)
@@ -51,8 +54,8 @@ async def facts_of(api: HttpApi, token: str, source: str) -> Callable[[MeshCall]
         key: await agent.access.try_authorizer(
             agent.local.service_token(key) or agent.tokens.default
         )
-        for key, service in agent.local.services().items()
-        if source and service.proxy.destination_service_name == source
+        for key, row in agent.local.services().items()
+        if service and row.proxy.destination_service_name == service
     }
     home, node = api.config.datacenter, api.agent.settings.identity.node_name
     return lambda call: Facts(

@@ -19,9 +19,10 @@ const DETAILED_MAX = 3;
 const SERVICES_MAX = 10;
 const CALLS_MAX = 4;
 
-/** @param {Matrix} matrix @param {string} dc The datacenter whose peers are included. */
-export function causes({ Causes, Datacenters, State }, dc) {
-  const ofPeers = peerCauses(dc);
+/** @param {Matrix} matrix */
+export function causes({ Causes, Datacenters, State }) {
+  const peered = Datacenters.filter(({ HasPeers }) => HasPeers).map(({ Name }) => Name);
+  const ofPeers = peered.flatMap(peerCauses);
   if (Causes.length || ofPeers.length) {
     const total = html`<span class="muted" role="status">${count(Causes.length + ofPeers.length, "cause")}</span>`;
     return card("Needs attention", [Causes.slice(0, CAUSES_MAX).map(cause), ofPeers.slice(0, CAUSES_MAX)], total);
@@ -29,6 +30,8 @@ export function causes({ Causes, Datacenters, State }, dc) {
   const silent = Datacenters.filter(({ View }) => View === "pending").map(({ Name }) => Name);
   if (silent.length) return notice("unknown", "Measuring…", `Waiting for ${silent.join(", ")}.`);
   if (State !== "works") return notice("unknown", "No problem is known", "Some links cannot be measured.");
+  const unchecked = peered.filter((dc) => !peeringFeed(dc).value).join(", ");
+  if (unchecked) return notice("unknown", "No problem is known", `The peers of ${unchecked} have not been checked.`);
   const servers = anchor(link("servers"), "Servers");
   return notice("good", "All servers, gateways and links work", html`For disks and snapshots, see ${servers}.`);
 }

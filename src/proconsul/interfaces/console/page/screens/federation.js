@@ -51,7 +51,7 @@ function overview(matrix) {
         <div class="card canvas">${federationMap(matrix, chosen?.Name)}</div>
         ${all.length > 1 && [card("Round trips", grids.get(matrix)), card("Replication lag", replication(all))]}
       </div>
-      <div class="stack">${causes(matrix, chosen?.Name ?? matrix.Datacenter)}${listed.map(members)}</div>
+      <div class="stack">${causes(matrix)}${listed.map(members)}</div>
     </div>`;
 }
 
