@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from functools import cache
-from types import FunctionType, SimpleNamespace
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -101,11 +101,18 @@ def _replace_defaults(patch: pytest.MonkeyPatch, simulated: dict[int, Any]) -> N
 
 
 def _functions() -> Iterator[FunctionType]:
-    for name, module in list(sys.modules.items()):
-        for value in vars(module).values() if name.startswith("proconsul.") else ():
-            is_own_class = isinstance(value, type) and value.__module__ == name
-            members = vars(value).values() if is_own_class else (value,)
-            yield from (member for member in members if type(member) is FunctionType)
+    for name in [name for name in sys.modules if name.startswith("proconsul.")]:
+        yield from _functions_with_defaults(sys.modules[name])
+
+
+@cache
+def _functions_with_defaults(module: ModuleType) -> list[FunctionType]:
+    members: list[Any] = []
+    for value in vars(module).values():
+        is_own_class = isinstance(value, type) and value.__module__ == module.__name__
+        members += vars(value).values() if is_own_class else (value,)
+    functions = [member for member in members if type(member) is FunctionType]
+    return [function for function in functions if function.__defaults__ or function.__kwdefaults__]
 
 
 @contextmanager
