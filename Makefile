@@ -45,10 +45,11 @@ demo: setup
 	@scripts/get-network-tools
 	@$(BIN)/proconsul dev $(if $(ONCE),-once) $(ARGS)
 
-# Needs neither root nor peers, and leaves nothing outside the checkout
+# Needs neither root nor peers, and leaves nothing outside the checkout. The tests wait for about a quarter of
+# their time, which one more process fills
 test: setup
 	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
-	@$(MAKE) unit MARKS="not ($(NOT_QUICK) or soak)"
+	@$(MAKE) unit MARKS="not ($(NOT_QUICK) or soak)" PYTEST_JOBS=$$(($(PYTEST_JOBS) + 1))
 
 test-all: test
 	@$(MAKE) test-rest
