@@ -79,12 +79,15 @@ class Peered:
         gateway: str = "passing",
         address: str = "192.0.2.7",
         instance: str = "passing",
+        *,
         peer: str = "acme",
+        our_name: str = "us",
+        datacenter: str = "dc1",
     ) -> None:
         """Imports a service, and with the status of a gateway also its mesh endpoint."""
         meta = catalog.PeerMeta(
-            [f"{name}.default.default.us.external.{DOMAIN}"],
-            [f"spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{name}"],
+            [f"{name}.default.default.{our_name}.external.{DOMAIN}"],
+            [f"spiffe://{DOMAIN}/ns/default/dc/{datacenter}/svc/{name}"],
         )
         proxy = catalog.NodeService(
             catalog.CONNECT_PROXY,

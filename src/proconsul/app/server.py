@@ -263,7 +263,6 @@ class Server:
 
     def _make_forwarder(self) -> Forwarder:
         config, identity = self.config, self.config.identity
-        has_names = config.rpc_tls.verify_server_hostname or config.federates_through_gateways
         return Forwarder(
             ForwardConfig(
                 identity.datacenter,
@@ -272,7 +271,7 @@ class Server:
                 config.acl.enabled,
                 config.limits.rpc_max_conns_per_client,
                 self.context.blocking_limits,
-                identity.domain.rstrip(".") if has_names and config.rpc_tls.verify_incoming else "",
+                identity.domain.rstrip(".") if config.verifies_calling_servers else "",
             ),
             self.routes,
             EndpointTable(

@@ -26,3 +26,9 @@ class ServerConfig(RuntimeConfig, frozen=True, kw_only=True):
         As in Consul, -dev keeps it in memory even with a data directory, which containers always have.
         """
         return None if self.dev_mode else self.data_path
+
+    @property
+    def verifies_calling_servers(self) -> bool:
+        """True if certificates tell servers from other callers of the server port."""
+        has_names = self.rpc_tls.verify_server_hostname or self.federates_through_gateways
+        return has_names and self.rpc_tls.verify_incoming

@@ -6,9 +6,14 @@ from unittest import mock
 
 import pytest
 
+from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -74,6 +79,16 @@ def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked
         assert not result
         assert "the peerings of dc2 were not checked" in result.output
         assert "acme" not in result.output
+
+
+def test_the_unfiltered_report_needs_the_certificate_of_a_server(servers: list[Machine]) -> None:
+    server = servers[0]
+    client = PeerInfo(("10.0.0.9", 1), dns_names=("client.dc1.consul",), tls=True)
+    name, request = methods.INTERNAL_UNFILTERED_PEERING_STATUS.name, encode(DCSpecificRequest())
+    with pytest.raises(PermissionDeniedError, match="certificate of a server"):
+        server.wait(
+            server.agent.core.server.forwarder.dispatch(name, request, client), unit="agent"
+        )
 
 
 def test_an_intention_for_a_peer_is_changed_from_a_secondary_beside_the_local_one(

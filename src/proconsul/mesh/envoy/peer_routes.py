@@ -109,6 +109,7 @@ def _chain(server_name: str, callers: str, *filters: Filter) -> bytes:
 
 
 def _source_filter(name: str, sources: Iterable[str]) -> Part:
+    """Without sources, the filter refuses all callers."""
     rbac = RBAC(stat_prefix=f"{name}.", rules={"action": "ALLOW"})
     if principals := b"".join(map(_principal, sorted(sources))):
         policy = rbac.rules.policies["callers"]

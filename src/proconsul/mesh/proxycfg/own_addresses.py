@@ -53,15 +53,15 @@ class OwnAddresses(NamedTuple):
         return is_gateway or endpoint.host in self.hosts
 
 
-def own_addresses(inputs: ProxyInputs) -> Steps[OwnAddresses]:
-    """Only the changed shards of the mesh's instances are computed again."""
+def own_addresses(inputs: ProxyInputs, gateway_host: str) -> Steps[OwnAddresses]:
+    """`gateway_host` is this gateway's LAN address. Only changed shards of instances are computed again."""
     callers = [inputs.get(ingress_gateways) or Addresses()]
     for number, shard in (inputs.get(mesh_instances) or MeshInstances()).shards.items():
         callers.append((yield from inputs.derive(number, _of_shard, shard)))
     gateways, machines = inputs.get(gateway_ports) or frozenset(), inputs.get(nodes) or frozenset()
     hosts = frozenset[str]().union(*(part.hosts for part in callers))
     sources = frozenset[str]().union(*(part.sources for part in callers))
-    if any(host in machines for host, _ in gateways):
+    if _source(gateway_host) in machines:
         sources |= hosts  # pods reach a gateway on a host's network from the address of their node
     return OwnAddresses(machines | hosts, gateways, inputs.linger(sources, GRACE_S))
 

@@ -119,7 +119,7 @@ def collect_peer_routes(
     dialed = mesh and mesh.peers_through_gateways and inputs.get(dialed_peers, gateway.service)
     if not (peers or dialed):
         return None
-    own = yield from own_addresses.own_addresses(inputs)
+    own = yield from own_addresses.own_addresses(inputs, gateway.address or agent.address)
 
     def usable(peer: str, found: dict[str, Endpoints]) -> dict[str, Endpoints]:
         listed = {row for endpoints in found.values() for row in endpoints}

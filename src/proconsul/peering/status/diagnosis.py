@@ -72,16 +72,14 @@ def unknown_peers(datacenter: str, names: Sequence[str]) -> Iterator[PeerProblem
 
 
 def same_identities(datacenter: str, by_peer: Mapping[str, set[str]]) -> Iterator[PeerProblem]:
-    """Yields a warning for each peer that offers a SPIFFE ID which an earlier one in `by_peer` offers too."""
+    """Yields a warning for each peer that has a server name or a SPIFFE ID of an earlier one in `by_peer`."""
     owners: dict[str, str] = {}
     for peer, identities in by_peer.items():
         if shared := min(identities & owners.keys(), default=""):
             yield Finding.SAME_IDENTITY.problem(
-                f"the peers {owners[shared]} and {peer} both offer {quoted(shared)}. Unless they are one"
-                " cluster, one has copied the other's trust bundle, and can divert our calls to it",
-                investigate(
-                    "have each withdraw the export in turn: the copy fails with the original"
-                )
+                f"the peers {owners[shared]} and {peer} both use {quoted(shared)}. Unless they share a"
+                " CA, one has copied the other's trust bundle, and can divert or block our calls",
+                investigate("find out which of the two has the keys of that CA")
                 + provided(f"{peer} is the copy", remedies.delete(datacenter, peer))
                 + provided(
                     f"{owners[shared]} is the copy", remedies.delete(datacenter, owners[shared])

@@ -100,8 +100,8 @@ class Services:
     imported: list[str] = field(default_factory=list)
     reachable: list[str] = field(default_factory=list)
     """The imported services that have a healthy mesh endpoint."""
-    identities: set[str] = field(default_factory=set)
-    """The SPIFFE IDs, in lower case, that our callers accept for the imported services."""
+    mesh_names: set[str] = field(default_factory=set)
+    """The server names and SPIFFE IDs of the imported services, in lower case."""
     called: list[str] = field(default_factory=list)
     """The peer's services that our upstreams, redirects and failover targets name."""
     exported: list[str] = field(default_factory=list)
@@ -195,7 +195,7 @@ class ServiceReader:
             name = row.service.proxy.destination_service_name or row.service.service
             imported.add(name)
             if names := names_of(row):
-                found.identities.update(map(str.lower, names.identities))
+                found.mesh_names.update(map(str.lower, (names.sni, *names.identities)))
                 if health_of(row)[0]:
                     reachable.add(name)
             yield

@@ -137,7 +137,7 @@ class PeeringReporter:
 
     def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
         store, here, rows = self._store, self._context.datacenter, []
-        identities: dict[str, set[str]] = {}
+        names: dict[str, set[str]] = {}
         default_allows = self._context.config.acl.allows_calls_by_default
         reader = facts.ServiceReader(store, here, authorizer, default_allows=default_allows)
         if peerings := store.peerings.all().value:
@@ -147,14 +147,15 @@ class PeeringReporter:
                 services = yield from reader.read(
                     connection, called.get(go_lower(peering.name), set())
                 )
-                identities[peering.name] = services.identities
+                dialed = peering.peer_server_name.lower() if peering.is_live else ""
+                names[peering.name] = {dialed, *services.mesh_names} - {""}
                 trust = facts.read_trust(store, peering.name)
                 rows.append(diagnose(local, connection, trust, services))
         entry = store.config_entries.of_type(ExportedServicesConfigEntry, EXPORTS_NAME).value
         exported = entry.services if entry and entry.can_read(authorizer) else None
         consumers = {to.peer for service in exported or () for to in service.consumers or ()}
         unknown = sorted(consumers - {"", *(peering.name for peering in peerings)})
-        problems = *unknown_peers(here, unknown), *same_identities(here, identities)
+        problems = *unknown_peers(here, unknown), *same_identities(here, names)
         return PeeringReport(tuple(rows), problems)
 
     def subsystem(self) -> Subsystem:
@@ -166,6 +167,8 @@ class PeeringReporter:
             return ServerReport(to_json(await self.report(request.token, call.authorizer)).decode())
 
         async def unfiltered(_request: DCSpecificRequest, _call: Call) -> ServerReport:
+            if not self._context.config.verifies_calling_servers:
+                raise PermissionDeniedError(f"{_NEEDS}, because servers' names are not verified")
             return ServerReport(to_json(await self.report("", EVERYTHING)).decode())
 
         async def streams(request: InspectRequest, _call: Call) -> ServerReport:  # noqa: ASYNC124 - as all handlers

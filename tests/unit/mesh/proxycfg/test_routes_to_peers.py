@@ -79,8 +79,10 @@ async def test_a_node_of_kubernetes_may_call_only_a_gateway_on_the_network_of_th
     gateway_node: str, expected: list[str]
 ) -> None:
     machines = c.IndexedNodes(nodes=[c.Node(node="of-gateway", address=gateway_node)])
-    async with serving(GATEWAY) as cluster:
-        cluster.register(proxy_at("10.1.0.1", "10.244.0.7", **{"synthetic-node": "true"}))
+    gateway = replace(GATEWAY, tagged_addresses={"wan": c.ServiceAddress(gateway_node, 30443)})
+    async with serving(gateway) as cluster:
+        pod = proxy_at("10.1.0.1", "10.244.0.7", **{"synthetic-node": "true"})
+        cluster.register(pod, gateway=gateway)
         cluster.servers.set(methods.CATALOG_LIST_NODES, machines)
         await asyncio.sleep(GRACE_S + 1)
         assert sources(await cluster.resources(), EAST) == [SERVER, *expected]

@@ -12,15 +12,18 @@ from msgspec.structs import replace
 from proconsul.cli.federation.status import render
 from proconsul.cli.machine.inspection import peer_finding
 from proconsul.domain.base import raw_time
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import types as p
 from proconsul.federation.status.status_report import FederationStatus, public_json
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose
 from proconsul.peering.status.report import Finding, PeeringReport
 from proconsul.peering.tracker import Cause, PeerError, note_outcome
+from proconsul.rpc import methods
 from tests.support.endpoint_support import authorizer_for
 from tests.support.peer_status_support import DOMAIN, PEER_ROOT, Peered
 from tests.support.why_support import CLUSTER, NOW, certificate, to_api
@@ -226,15 +229,21 @@ def test_imports_without_any_mesh_endpoint_are_a_warning() -> None:
     assert side.causes() == "degraded no-mesh-endpoints"
 
 
-def test_two_peers_that_offer_the_same_identity_are_reported() -> None:
+@pytest.mark.parametrize("own", [{}, {"datacenter": "other"}, {"our_name": "other"}])
+def test_two_peers_with_the_same_identity_or_server_name_are_reported(own: dict[str, str]) -> None:
     side = Peered()
     side.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(p.Peering(str(uuid4()), "copy")))
     side.imports("db")
     side.imports("api", peer="copy")
     assert side.causes() == "works"
-    side.imports("db", peer="copy")
+    side.imports("db", peer="copy", **own)
     assert side.causes() == "works same-identity"
-    assert "acme and copy both offer" in side.report().problems[0].reason
+    assert "acme and copy both use" in side.report().problems[0].reason
+
+
+def test_the_unfiltered_report_is_refused_unless_certificates_name_the_servers() -> None:
+    with pytest.raises(PermissionDeniedError, match="names are not verified"):
+        Peered().server.call(methods.INTERNAL_UNFILTERED_PEERING_STATUS, DCSpecificRequest())
 
 
 def test_the_strings_of_a_peer_neither_control_the_terminal_nor_pass_for_a_command() -> None:

@@ -31,8 +31,9 @@ CONNECTIONS_MAX = 50_000
 _HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 REGEX_PROGRAM_SIZE_MAX = 1 << 20
 """Envoy's own limit of 100 is too low for the expressions in routes and intentions."""
-ENVOY_VERSION_ADVISED = (1, 34)
-"""An older Envoy lacks settings that we send, such as `backoff_options` of the TCP proxy."""
+ENVOY_VERSION_ADVISED = (1, 37)
+"""An older Envoy lacks settings that we send, such as `upstream_connect_mode` of the TCP proxy."""
+_TOKEN_VARIABLE_SINCE = (1, 34)
 _CONNECTION_MONITOR_SINCE = (1, 30)
 """This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
@@ -221,7 +222,7 @@ def hide_token(bootstrap: Bootstrap) -> Bootstrap:
     The admin interface shows the bootstrap, but not the environment. An old Envoy keeps the token.
     """
     version = bootstrap.envoy_version
-    if not bootstrap.token or not version or is_older(version, ENVOY_VERSION_ADVISED):
+    if not bootstrap.token or not version or is_older(version, _TOKEN_VARIABLE_SINCE):
         return bootstrap
     os.environ[TOKEN_VARIABLE] = bootstrap.token
     return replace(bootstrap, token="", has_token_variable=True)

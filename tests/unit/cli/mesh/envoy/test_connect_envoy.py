@@ -425,7 +425,7 @@ def test_a_missing_token_causes_a_warning(
     [
         ("1.26.4", False, True, False),
         ("1.26.4", True, False, False),
-        ("1.31.9", False, True, True),
+        ("1.36.9", False, True, True),
         ("1.99.0-dev", False, False, True),
     ],
 )
@@ -447,7 +447,7 @@ def test_an_old_envoy_gets_a_warning_and_a_bootstrap_for_its_version(
     binary.chmod(0o700)
     flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", f"-envoy-binary={binary}"]
     assert run([*flags, f"-ignore-envoy-compatibility={is_ignored}"]) == 0
-    assert ("install 1.34" in capsys.readouterr().err) == warns
+    assert ("install 1.37" in capsys.readouterr().err) == warns
     assert (b"resource_monitors" in started[0]) == has_monitor
     assert (b"overload.global_downstream_max_connections" in started[0]) != has_monitor
 
