@@ -14,7 +14,7 @@ CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: test-all test-rest test-agents test-slow e2e-shared e2e-alone lint-types lint-python lint-async coverage dist histories
+.PHONY: test-all test-rest test-slow lint-types lint-python lint-async coverage dist histories
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
@@ -56,12 +56,8 @@ test-all: test
 
 # All that `test` leaves out
 test-rest: setup peers lint-console
-	@$(MAKE) $(IN_PARALLEL) test-agents test-slow
-	@$(MAKE) -o peers e2e-alone
-
-test-agents:
-	@$(MAKE) -o peers interop
-	@$(MAKE) -o peers e2e-shared
+	@$(MAKE) -o peers $(IN_PARALLEL) interop test-slow
+	@$(MAKE) -o peers e2e
 
 # Simulations do not depend on real time, so they take only the processor time that waiting agents leave
 test-slow:
@@ -97,15 +93,9 @@ interop-kubernetes: setup peers
 	  PROCONSUL_REQUIRE_PEERS=1 PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL) \
 	  $(PEERS_PYTEST) -p no:xdist --timeout=1800 -vv -raP tests/kubernetes $(ARGS)
 
-# What measures time has the cores for itself, afterwards
-e2e: e2e-shared
-	@$(MAKE) -o peers e2e-alone
-
-# Status 5: ARGS name no test of that kind
-e2e-shared: setup peers
+# What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
+e2e: setup peers
 	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
-
-e2e-alone: setup peers
 	$(PEERS_PYTEST) -p no:xdist -m "alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect

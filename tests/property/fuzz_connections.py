@@ -50,7 +50,7 @@ async def _raft_connection(data: bytes) -> None:
 
 def _serving(run: Callable[[bytes], Awaitable[None]]) -> Callable[[bytes], None]:
     async def bounded(data: bytes) -> None:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(300):  # only for a hang, since the fuzzer limits processor time
             await run(data)
 
     return lambda data: run_blocking(bounded(data))

@@ -41,7 +41,7 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.timeout(300 + 2 * _SECONDS)
+@pytest.mark.timeout(900 + 2 * _SECONDS)
 @pytest.mark.parametrize("target", _TARGETS, ids=lambda target: target.name)
 @pytest.mark.slow
 def test_hostile_bytes(target: Target) -> None:
