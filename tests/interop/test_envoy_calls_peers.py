@@ -313,10 +313,9 @@ async def test_a_deletion_ends_a_request_that_an_ingress_gateway_has_sent_to_the
         opened.writer.write(b"GET / HTTP/1.1\r\nHost: db.ingress.consul\r\n\r\n")
         assert b"200 OK" in await opened.reader.readuntil(b"\r\n\r\n")
         cluster.delete("east")
+        # This Envoy drains in 1 s, so that the route's timeout of 15 s cannot be what ends the request.
         with suppress(ConnectionError):
-            assert (
-                await asyncio.wait_for(opened.reader.read(), 10) == b""
-            )  # before the route's timeout
+            assert await asyncio.wait_for(opened.reader.read(), 10) == b""
         await opened.close()
 
 

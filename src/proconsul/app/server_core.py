@@ -116,7 +116,7 @@ class ServerCore:
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
-        """Ask all datacenters how they are, for at most `STATUS_S`, and then those with peers about them."""
+        """Probes all datacenters for at most `STATUS_S`, and then fetches their reports on peerings."""
         report: FederationStatus
         report, peering = await gather_in_order(
             self.server.status_reporter.report(token),

@@ -225,11 +225,11 @@ def _of_handshake(
         return "not-connected", remedy + only_gateways
     route = investigate(f"allow TCP from the gateways of {here} to those of {peer}")
     route += provided(
-        "this agent is no server and has no proxy, so that our gateways refuse it",
+        "this agent is a client without a proxy, which our gateways refuse",
         investigate("run this command on the caller's machine"),
     )
     route += provided(
-        "the caller connects from another address than it is registered with",
+        "the caller connects from an address that is not in its registration",
         investigate("set peering_source_cidrs in the proxy configuration of our gateways"),
     )
     cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"

@@ -74,7 +74,7 @@ class DatacenterProbe(Probe, frozen=True):
     via: str = ""
     """The relay that our gateways use for it now."""
     has_peers: bool = False
-    """True if its servers have a report on peerings. It depends on the token, and is fetched separately."""
+    """True if it has or names peers. Their report depends on the token, so it is fetched separately."""
 
     def outbound_faults(self) -> list[Probe]:
         """Returns what stops calls towards the datacenter."""

@@ -40,8 +40,8 @@ SENDING_ORDER = DESTINATIONS + ENTRANCES
 """New and changed resources are sent in this order. Removals are sent the other way round."""
 
 ROOTS = frozenset({CLUSTER, LISTENER})
-"""Envoy asks for all resources of these types. It asks for all others by name, when a
-cluster or a listener refers to them, and drops them together with the last reference."""
+"""Envoy asks for all resources of these types. It asks for all others by name, when a cluster or a
+listener refers to them, and drops them together with the last reference."""
 
 FROM_AGENT = ConfigSource(ads={}, resource_api_version="V3")
 """Tells Envoy to ask for a resource on the stream that it has already."""

@@ -112,7 +112,10 @@ class ProxyInputs:
         return value
 
     def linger(self, members: frozenset[str], duration_s: float) -> frozenset[str]:
-        """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`."""
+        """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`.
+
+        A proxy has only one such set. It is kept in memory, so a restart of the agent forgets it.
+        """
 
         def expire(member: str) -> None:
             del self._lingering[member]

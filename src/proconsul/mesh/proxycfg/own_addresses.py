@@ -120,9 +120,9 @@ def _of_instances(rows: Iterable[catalog.CheckServiceNode]) -> Addresses:
 
 
 def _sources_of_proxy(row: catalog.CheckServiceNode) -> Iterator[str]:
-    """A proxy in a container may connect from its own address, or from that of its node.
+    """Yields the addresses from which a proxy may connect: its own, and that of its node.
 
-    A node of Kubernetes is left out, because it gives its address to the clients of a load balancer, too.
+    A Kubernetes node is left out, because connections through a load balancer get its address, too.
     A proxy that is registered by a host name is taken to be in the network of its node.
     """
     own, node = _source(row.service.address), _source(row.node.address)
@@ -135,7 +135,7 @@ def _sources_of_proxy(row: catalog.CheckServiceNode) -> Iterator[str]:
 
 
 def _network_of(address: str) -> str:
-    """The neighbours of a public IPv4 address are strangers."""
+    """Returns the /24 or /64 of an address. A public IPv4 address stands alone, as its /24 is shared."""
     ip = ip_address(address)
     length = 64 if ip.version == 6 else 32 if ip.is_global else 24
     return str(ip_network((ip, length), strict=False))
@@ -143,7 +143,7 @@ def _network_of(address: str) -> str:
 
 @lru_cache(maxsize=1 << 15)
 def _source(host: str) -> str:
-    """The kernel chooses any source for a call within the loopback network."""
+    """Returns a canonical IP address, or "". Loopback gives its network, where any source may occur."""
     if (ip := parse_ip(host)) is None or ip.is_unspecified:
         return ""
     if ip.is_loopback:

@@ -137,7 +137,7 @@ def collect_peer_routes(
     return PeerRoutes(
         services,
         _servers(dialed or (), domains, usable, inputs),
-        own.proxy_sources | servers if configured is None else configured,
+        (own.proxy_sources | servers) if configured is None else configured,
         servers if configured is None else configured,
     )
 

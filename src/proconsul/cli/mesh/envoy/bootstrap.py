@@ -34,12 +34,13 @@ REGEX_PROGRAM_SIZE_MAX = 1 << 20
 ENVOY_VERSION_ADVISED = (1, 37)
 """An older Envoy lacks settings that we send, such as `upstream_connect_mode` of the TCP proxy."""
 _TOKEN_VARIABLE_SINCE = (1, 34)
+"""An older Envoy gets its token in the bootstrap, and not in its environment."""
 _CONNECTION_MONITOR_SINCE = (1, 30)
 """This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
 DRAIN_S, INGRESS_DRAIN_S = 1, 15
-"""An ingress gateway's services share filter chains, so it waits for Envoy's default route timeout."""
+"""The second is Envoy's default route timeout, since a drain also cuts the other services of a port."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -425,6 +425,7 @@ def test_a_missing_token_causes_a_warning(
     [
         ("1.26.4", False, True, False),
         ("1.26.4", True, False, False),
+        ("1.31.9", False, True, True),
         ("1.36.9", False, True, True),
         ("1.99.0-dev", False, False, True),
     ],
