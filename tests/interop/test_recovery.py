@@ -159,6 +159,40 @@ def test_servers_that_swap_addresses_keep_their_votes(agents: Agents, simultaneo
     ready(second)
 
 
+def test_a_server_at_the_address_of_another_does_not_elect_itself(agents: Agents) -> None:
+    first, second, third = servers = quorum(agents, OURS, OURS, OURS)
+    for server in servers:
+        until(lambda server=server: sum(row["Voter"] for row in peers(server).values()) == 3)
+    for server in servers:
+        server.stop()
+    first.address, before = second.address, len(first.log())
+    first.config.update(
+        bind_addr=first.address, client_addr=first.address, retry_join=[third.address]
+    )
+    first.start()
+    until(lambda: first.log()[before:].count("entering candidate state") >= 2)
+    assert "entering leader state" not in first.log()[before:]
+    third.start()
+    insist(first, "/v1/kv/with-a-majority", "1")
+
+
+def test_servers_that_all_change_places_find_each_other_without_retry_join(agents: Agents) -> None:
+    servers = quorum(agents, OURS, OURS, OURS)
+    addresses = [server.address for server in servers]
+    for server in servers:
+        known = server.path / "data/serf/local.snapshot"
+        until(lambda known=known: all(address in known.read_text() for address in addresses))
+    insist(servers[0], "/v1/kv/before", "1")
+    for server in servers:
+        server.stop()
+    for server, address in zip(servers, (*addresses[1:], addresses[0]), strict=True):
+        server.address = address
+        server.config.update(bind_addr=address, client_addr=address, retry_join=[])
+        server.start()
+    for server in servers:
+        until(lambda server=server: server.get("/v1/kv/before"))
+
+
 def test_snapshots_in_a_quorum_of_both(agents: Agents, tmp_path: Path) -> None:
     servers = quorum(agents, THEIRS, THEIRS, OURS)
     ours = servers[2]

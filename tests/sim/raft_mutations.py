@@ -59,7 +59,7 @@ MUTATIONS = [
     ),
     Mutation(
         "two votes in one term",
-        follower, "_grant", "return hard.candidate == request.candidate", "pass",
+        follower, "_grant", "return is_recent and hard.candidate == request.candidate", "pass",
     ),
     Mutation(
         "a vote for a shorter log",

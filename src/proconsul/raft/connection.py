@@ -34,6 +34,7 @@ from proconsul.wire.raft import (
     RpcType,
     decode_append_response,
     decode_request,
+    decode_responder_id,
     decode_response,
     encode_response,
     short_bytes,
@@ -60,12 +61,22 @@ _REPEATED_BYTES_MAX = 512
 class Connection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
 
-    def __init__(self, stream: PushStream, inbound: ByteBudget[Holder] | None = None) -> None:
-        """`inbound` is None for connections that this server has opened."""
+    def __init__(
+        self,
+        stream: PushStream,
+        inbound: ByteBudget[Holder] | None = None,
+        check_responder: Callable[[bytes], None] = lambda _: None,
+    ) -> None:
+        """`inbound` is None for connections that this server has opened.
+
+        `check_responder` gets the server's ID from each response, and may raise `WrongServerError`.
+        """
         self.stream, self._inbound = stream, inbound
+        self._check_responder = check_responder
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, ENTRIES_MAX)
         self._last_request: tuple[bytes, RaftRequest] | None = None
-        self._last_response: tuple[bytes, AppendEntriesResponse] | None = None
+        self._last_response: tuple[bytes, bytes, AppendEntriesResponse] | None = None
+        """The encoded response, the ID of its sender, and the decoded response."""
 
     async def _read(self) -> bytes:
         data = await self.stream.read(_READ_BYTES)
@@ -150,9 +161,11 @@ class Connection:
             yield data
 
     async def read_response(self, request: RaftRequest) -> RaftResponse | None:
-        """Returns the response to `request`. Raises `RemoteError` if it is an error."""
+        """Returns the response to `request`. Raises `RemoteError` for an error, and `WrongServerError`."""
         error = as_text(short_bytes(await self.value()))
-        response = decode_response(request, await self.value())
+        fields = await self.value()
+        self._check_responder(decode_responder_id(fields))
+        response = decode_response(request, fields)
         if error:
             raise RemoteError(error)
         return response
@@ -161,7 +174,7 @@ class Connection:
         """Returns once a response has begun that must be read with `read_response`.
 
         All requests must be AppendEntries. Responses that arrive alone are passed to `on_response` in the
-        meantime. Raises `StreamError` and `WireError`.
+        meantime. Raises `StreamError`, `WireError` and `WrongServerError`.
         """
         if not self._decoder.buffered:
             offer = partial(self._offer_response, on_response)
@@ -175,8 +188,10 @@ class Connection:
         if self._last_response is None or self._last_response[0] != data:
             if (fields := _single_value(data, _NO_ERROR)) is None:
                 return False
-            self._last_response = data, decode_append_response(fields)
-        on_response(self._last_response[1])
+            self._last_response = data, decode_responder_id(fields), decode_append_response(fields)
+        _, responder_id, response = self._last_response
+        self._check_responder(responder_id)
+        on_response(response)
         return True
 
 
@@ -193,8 +208,8 @@ def _single_value(data: bytes, first_byte: bytes) -> object:
 class ResponseWriter:
     """Writes the responses of one connection in the order of its requests, each as soon as it is ready."""
 
-    def __init__(self, stream: PushStream) -> None:
-        self._stream = stream
+    def __init__(self, stream: PushStream, server_id: bytes) -> None:
+        self._stream, self._server_id = stream, server_id
         self._waiting: deque[asyncio.Future[tuple[RaftResponse | None, str]]] = deque()
         self._is_broken = False
 
@@ -223,8 +238,9 @@ class ResponseWriter:
     def _write_ready(self, _done: object = None) -> None:
         waiting = self._waiting
         while waiting and waiting[0].done():
+            response, error = waiting.popleft().result()
             try:
-                self._stream.write_nowait(encode_response(*waiting.popleft().result()))
+                self._stream.write_nowait(encode_response(response, error, self._server_id))
             except StreamError:
                 self._is_broken = True
                 self._stream.abort()

@@ -24,6 +24,7 @@ from proconsul.raft.core.membership import Change
 from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.group_commit import GroupCommit
+from proconsul.raft.identity import RaftIdentity
 from proconsul.raft.loading import load
 from proconsul.raft.requests import Deadlines, Proposal, Requests
 from proconsul.raft.snapshots import FileSnapshotStore, Snapshot
@@ -110,6 +111,9 @@ class RaftNode:
         self._may_elect = config.may_elect
         self.refuses_connections = self.abstains = False
         """For a server that has lost its log. While it abstains, it neither votes nor campaigns."""
+        transport.identity = RaftIdentity(
+            config.server_id.encode(), config.address.encode(), lambda: self.configuration()[0]
+        )
         self._engine = Engine(
             TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, main_loop
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 from proconsul.net.stream import (
@@ -19,11 +20,13 @@ from proconsul.net.stream import (
 )
 from proconsul.raft.connection import Connection, ResponseWriter
 from proconsul.raft.core.pre_vote import liveness_probe
+from proconsul.raft.identity import RaftIdentity, WrongServerError
 from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from proconsul.util.throttle import LogDeduplicator
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     InstallSnapshotRequest,
@@ -67,6 +70,8 @@ class Transport:
     """Connects this server's Raft with the other servers."""
 
     def __init__(self, open_stream: StreamOpener, timeout_s: float = TIMEOUT_S) -> None:
+        self.identity = RaftIdentity()
+        """The node that owns this transport sets it."""
         self._open = open_stream
         self._timeout_s = timeout_s
         self._idle: dict[tuple[str, str], list[Connection]] = {}
@@ -76,6 +81,7 @@ class Transport:
         self._encoder = RequestEncoder()
         self._serving: set[PushStream] = set()
         self._inbound = ByteBudget[Holder](UNFINISHED_BYTES_MAX)
+        self._warnings = LogDeduplicator()
         self._closed = False
 
     def _deadline(self, factor: float = 1.0) -> float:
@@ -84,7 +90,19 @@ class Transport:
     async def _connect(self, key: tuple[str, str], deadline: float) -> Connection:
         if self._closed:
             raise StreamError("raft transport is closed")
-        return Connection(await self._open(*key, deadline))
+        check = partial(self._check_responder, key[0])
+        return Connection(await self._open(*key, deadline), check_responder=check)
+
+    def _check_responder(self, expected_id: str, responder_id: bytes) -> None:
+        try:
+            self.identity.check_responder(expected_id, responder_id)
+        except WrongServerError as error:
+            if self._warnings.should_log(expected_id, asyncio.get_running_loop().time()):
+                log.warning(
+                    "%s, which is unreachable until gossip reports its new address. If this lasts, "
+                    "start that server and check its retry_join", error,
+                )  # fmt: skip
+            raise
 
     async def call(
         self, server_id: str, address: str, request: RaftRequest, timeout_s: float | None = None
@@ -216,11 +234,17 @@ class Transport:
         request: InstallSnapshotRequest,
         chunks: AsyncIterator[bytes],
     ) -> RaftResponse | None:
-        """Sends a snapshot on its own connection. The timeout grows with its size."""
+        """Sends a snapshot on its own connection. The timeout grows with its size.
+
+        A heartbeat goes first, so that the snapshot is not sent to the wrong server.
+        """
+        heartbeat = AppendEntriesRequest(request.term, request.leader)
         factor = max(1.0, request.size / SNAPSHOT_BYTES_PER_TIMEOUT)
         async with asyncio.timeout(self._timeout_s * factor):
             connection = await self._connect((server_id, address), self._deadline())
             try:
+                await connection.stream.write(encode_request(heartbeat))
+                await connection.read_response(heartbeat)
                 await connection.stream.write(encode_request(request))
                 async for chunk in chunks:
                     await connection.stream.write(chunk)
@@ -247,7 +271,7 @@ class Transport:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
         try:
-            await _read(Connection(stream, self._inbound), handler, self._timeout_s)
+            await _read(Connection(stream, self._inbound), handler, self.identity, self._timeout_s)
         finally:
             self._serving.discard(stream)
             stream.abort()
@@ -263,11 +287,14 @@ class Transport:
             stream.abort()
 
 
-async def _read(connection: Connection, handler: RaftHandler, timeout_s: float) -> None:
-    responses, leader = ResponseWriter(connection.stream), b""
+async def _read(
+    connection: Connection, handler: RaftHandler, identity: RaftIdentity, timeout_s: float
+) -> None:
+    responses, leader = ResponseWriter(connection.stream, identity.server_id), b""
 
     def handle(request: RaftRequest) -> None:
         nonlocal leader
+        identity.check_sender(request)
         if isinstance(request, AppendEntriesRequest):
             leader = request.leader
         responses.add(handler.handle(request))
@@ -302,7 +329,7 @@ async def _read(connection: Connection, handler: RaftHandler, timeout_s: float) 
             "closing the raft connection from %s: its request does not end",
             host_port(connection.stream.peer.address),
         )
-    except StreamError as error:
+    except (StreamError, WrongServerError) as error:
         log.debug(
             "raft connection from %s ended: %s", host_port(connection.stream.peer.address), error
         )

@@ -251,9 +251,14 @@ def encode_request(request: RaftRequest) -> bytes:
 
 
 @lru_cache(maxsize=1)  # an idle follower gives the same response again and again
-def encode_response(response: RaftResponse | None, error: str = "") -> bytes:
-    """Returns the error string and the response, which is nil if there is none."""
-    return pack(error) + (pack(None) if response is None else _encode(response))
+def encode_response(
+    response: RaftResponse | None, error: str = "", server_id: bytes = b""
+) -> bytes:
+    """Returns the error string and the response, which is nil if there is none.
+
+    `server_id` is the responder's, for the header of version 1.3.7. Earlier versions ignore it.
+    """
+    return pack(error) + (pack(None) if response is None else _encode(response, server_id))
 
 
 def decode_request(rpc_type: int, value: Any) -> RaftRequest:
@@ -273,14 +278,21 @@ def decode_append_response(value: Any) -> AppendEntriesResponse:
     return _decode(value, AppendEntriesResponse)
 
 
+def decode_responder_id(value: Any) -> bytes:
+    """Returns the ID in the unpacked body of a response; empty if it has none. Raises `WireError`."""
+    return b"" if value is None else short_bytes(_fields(value).get(b"ID"))
+
+
 @cache
 def _layout(type_: type[RaftRequest | RaftResponse]) -> tuple[tuple[str, str], ...]:
     """Returns Go's and our names of the fields, in the order in which Go writes them."""
     return tuple(sorted(zip(type_.__struct_encode_fields__, type_.__struct_fields__, strict=True)))
 
 
-def _encode(message: RaftRequest | RaftResponse) -> bytes:
+def _encode(message: RaftRequest | RaftResponse, server_id: bytes = b"") -> bytes:
     fields = {key: getattr(message, name) for key, name in _layout(type(message))}
+    if server_id:
+        fields["ID"] = server_id
     if entries := fields.get("Entries"):
         fields["Entries"] = [_entry_fields(entry) for entry in entries]
     return pack(fields)

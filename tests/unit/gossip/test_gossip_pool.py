@@ -209,6 +209,36 @@ async def test_rejoin_by_snapshot_but_not_after_a_leave(tmp_path: Path):
         assert [m.name for m in third.members()] == ["b"]
 
 
+async def test_a_node_with_the_address_of_a_former_member_does_not_rejoin_itself(tmp_path: Path):
+    async with gossip_world() as world:
+        a = await world.pool("a")
+        former = "".join(f"alive: gone{number} 10.0.0.2:7946\n" for number in range(50))
+        (tmp_path / "s").write_text(f"alive: a {place(a)}\n{former}")
+        b = await world.pool("b", "10.0.0.2", 7946, tmp_path / "s")
+        await eventually(lambda: status(b, "a") is MemberStatus.ALIVE, "rejoined")
+
+
+async def test_nodes_that_have_swapped_addresses_rejoin_each_other(tmp_path: Path):
+    async with gossip_world() as world:
+        a = await world.pool("a")
+        (tmp_path / "s").write_text(f"alive: a 10.0.0.2:7946\nalive: b {place(a)}\n")
+        b = await world.pool("b", "10.0.0.2", 7946, tmp_path / "s")
+        await eventually(lambda: status(b, "a") is MemberStatus.ALIVE, "rejoined")
+
+
+@pytest.mark.parametrize(("delay_s", "members"), [(5, 2), (15, 1)])
+async def test_a_lone_node_tries_its_snapshot_until_the_reconnect_timeout(
+    tmp_path: Path, delay_s: float, members: int
+):
+    async with gossip_world() as world:
+        (snapshot := tmp_path / "s").write_text("alive: a 10.0.0.2:7946\n")
+        b = await world.pool("b", snapshot=snapshot, reconnect_interval_s=1, reconnect_timeout_s=10)
+        await asyncio.sleep(delay_s)
+        await world.pool("a", "10.0.0.2", 7946)
+        await asyncio.sleep(2)
+        assert len(b.members()) == members
+
+
 async def test_failed_members_are_reconnected_and_reaped():
     async with gossip_world() as world:
         a, b = await world.pool("a", reconnect_interval_s=0.1), await world.pool("b")

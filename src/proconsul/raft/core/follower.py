@@ -122,7 +122,7 @@ def _agrees(state: RaftState, index: int, term: int) -> bool:
 
 def request_vote(state: RaftState, token: object, request: RequestVoteRequest, now: float) -> bool:
     """Grants or refuses a vote, and returns which. The caller has already compared the terms."""
-    granted = _grant(state, request)
+    granted = _grant(state, request, now)
     if granted:
         state.heard(now)
     state.reply(token, RequestVoteResponse(state.term, granted), durable=True)
@@ -148,12 +148,19 @@ def request_pre_vote(
     state.reply(token, RequestPreVoteResponse(term, granted, address, server_id))
 
 
-def _grant(state: RaftState, request: RequestVoteRequest) -> bool:
+def _grant(state: RaftState, request: RequestVoteRequest, now: float) -> bool:
+    """Returns True if the candidate gets this term's vote, and records that.
+
+    The vote goes to an address, which another server may take over. That server waits for a heartbeat timeout
+    after its start before it campaigns, so a vote is repeated only for the shorter duration of a lease.
+    """
     hard = state.hard
-    if hard.vote_term == request.term and hard.candidate:
-        return hard.candidate == request.candidate
     if state.vote_position > (request.last_log_term, request.last_log_index):
         return False
+    if hard.vote_term == request.term and hard.candidate:
+        is_recent = now - state.voted_at < state.config.leader_lease_s
+        return is_recent and hard.candidate == request.candidate
+    state.voted_at = now
     state.set_hard(HardState(request.term, request.term, request.candidate))
     return True
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import RaftMembership
@@ -55,6 +56,8 @@ class RaftState:
         """The highest commit index that a leader has sent since the start. Our log may end earlier."""
         self.last_contact: float | None = None
         self.election_at: float | None = None
+        self.voted_at = -inf
+        """When this process last gave a new vote to another server."""
         self.out = RaftOutput(1)
         self._unsynced: deque[list[int]] = deque()
         """[seq, last log index] of outputs that are not durable yet."""

@@ -118,6 +118,24 @@ def test_a_vote_leaves_only_behind_its_persistence_and_is_given_once() -> None:
     assert reply.response == RequestVoteResponse(2, granted=False)
 
 
+def test_a_server_with_an_older_log_does_not_inherit_the_vote_for_its_address() -> None:
+    raft = _machine()
+    raft.bootstrap(_three(), 0.0)
+    raft.request("b", RequestVoteRequest(2, b"b:1", 1, 1), 0.1)
+    raft.request("b", AppendEntriesRequest(2, b"b:1", 1, 1, (Entry(2, 2, LogType.NOOP),)), 0.2)
+    _outputs(raft)
+    raft.request("c", RequestVoteRequest(2, b"b:1", 1, 1), 0.3)
+    assert _replies(_outputs(raft)) == [Reply("c", RequestVoteResponse(2, granted=False))]
+
+
+def test_a_vote_is_not_repeated_once_another_server_may_campaign_from_that_address() -> None:
+    raft = _machine()
+    raft.bootstrap(_three(), 0.0)
+    for now, granted in ((0.0, True), (0.1, True), (raft.state.config.heartbeat_timeout_s, False)):
+        raft.request("b", RequestVoteRequest(2, b"b:1", 1, 1), now)
+        assert _replies(_outputs(raft)) == [Reply("b", RequestVoteResponse(2, granted))]
+
+
 def test_votes_are_refused_while_a_leader_is_known() -> None:
     raft = _machine()
     raft.start(0.0)

@@ -1,0 +1,46 @@
+"""Keeps a member of the cluster from counting as another member.
+
+Raft counts by ID, but connects by address. If a server has the former address of another member, it gets the
+requests for both, and its votes and acknowledgements would count twice. Responses therefore carry the `ID` of
+hashicorp/raft's `RPCHeader`. That library sends it since version 1.3.7, but does not check it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec import Struct
+
+from proconsul.util.errors import ProconsulError
+from proconsul.wire.raft import AppendEntriesRequest, Configuration, RaftRequest
+
+
+class WrongServerError(ProconsulError):
+    """A connection has reached the wrong server. Close it, so that the address is looked up again."""
+
+
+class RaftIdentity(Struct, frozen=True):
+    """This server's ID and "ip:port", and a function that returns the latest configuration."""
+
+    server_id: bytes = b""
+    address: bytes | None = None
+    members: Callable[[], Configuration] = Configuration
+
+    def check_sender(self, request: RaftRequest) -> None:
+        """Raises `WrongServerError` for a leader's request to itself, which would depose it."""
+        if isinstance(request, AppendEntriesRequest) and request.leader == self.address:
+            raise WrongServerError("the request is from this server itself")
+
+    def check_responder(self, expected_id: str, responder_id: bytes) -> None:
+        """Raises `WrongServerError` if this server or another member has responded for `expected_id`.
+
+        Older servers send no ID. A new server with the address of a lost one is accepted in its place, as in
+        hashicorp/raft, because the quorum may need it to change the configuration.
+        """
+        found = responder_id.decode("utf-8", "replace")
+        if found in ("", expected_id):
+            return
+        if responder_id == self.server_id or any(
+            peer.id == found for peer in self.members().servers
+        ):
+            raise WrongServerError(f"server {found} responds at the address of {expected_id}")
