@@ -7,22 +7,25 @@ from pathlib import Path
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
 
-pytestmark = pytest.mark.slow
-
 FAILOVERS = "/v1/config/service-failover"
 
 
-@pytest.fixture(autouse=True)
-def _two_datacenters(federation: Federation) -> None:
+def granted_client(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server,gateway")
     federation.add_datacenter("dc2", t1="server,gateway")
     line = federation.invite("dc2", "-role client -service api")
     federation.join(federation.machine("dc2", "app", "client"), line)
     federation["s1"].run("intention create web api")
+
+
+pytestmark = [pytest.mark.slow, starts_from(granted_client)]
 
 
 def deploy(federation: Federation) -> tuple[AddedService, AddedService]:

@@ -9,19 +9,22 @@ from itertools import pairwise
 import pytest
 
 from proconsul.cli.setup import credentials
+from tests.sim.federation.layouts import (
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
-
-pytestmark = pytest.mark.slow
 
 S, G, C, BOTH = "server", "gateway", "client", "server,gateway"
 EVERY_CHANGE = (C, S, G, BOTH, C, G, S, BOTH, G, C, BOTH, S, C)
 
 
-@pytest.fixture(autouse=True)
-def _two_datacenters(federation: Federation) -> None:
+def app_in_secondary(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1=BOTH)
     federation.add_datacenter("dc2", t1=BOTH, app=C)
+
+
+pytestmark = [pytest.mark.slow, starts_from(app_in_secondary)]
 
 
 def until_whole(federation: Federation) -> None:

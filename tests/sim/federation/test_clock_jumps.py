@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 
@@ -24,11 +28,12 @@ CASES = [
 
 
 @pytest.mark.parametrize(("days", "machines", "meanwhile"), CASES)
+@starts_from(client_in_secondary)
 def test_calls_work_again_after_the_clocks_are_corrected(
     federation: Federation, days: float, machines: str, meanwhile: str
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    t1, c2 = federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+    (s1,) = federation.of("dc1")
+    t1, c2 = federation.of("dc2")
     web, api = Service(s1, "web", ["api.dc2"]), Service(c2, "api")
     s1.run("intention create web api")
     federation.until(lambda: web.calls(api))

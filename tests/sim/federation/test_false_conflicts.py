@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    starts_from,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 
 pytestmark = pytest.mark.slow
 
 
+@starts_from(two_datacenters)
 def test_an_empty_machine_under_the_name_of_a_former_primary_has_no_conflicts(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     s1.run("intention create web api")
     federation.sleep(2)
     s1.lose_disk()

@@ -10,6 +10,10 @@ from typing import Any
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    only_primary,
+    starts_from,
+)
 from tests.support.forged_gossip import RELAY_PORTS, Forger, relay
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -60,20 +64,19 @@ def beliefs(server: Machine) -> Any:
     )
 
 
-def three_servers(federation: Federation) -> list[Machine]:
-    return federation.add_datacenter(
-        "dc1", s1="server,gateway", s2="server", s3="server", c1="client"
-    )
+def large_primary(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1="server,gateway", s2="server", s3="server", c1="client")
 
 
-def two_datacenters(federation: Federation) -> list[Machine]:
-    machines = [*three_servers(federation), *federation.add_datacenter("dc2", t1="server,gateway")]
+def large_primary_and_secondary(federation: Federation) -> None:
+    large_primary(federation)
+    federation.add_datacenter("dc2", t1="server,gateway")
     federation.sleep(10)
-    return machines
 
 
+@starts_from(large_primary)
 def test_servers_that_relay_to_a_real_one_never_enter_raft(federation: Federation) -> None:
-    s1, s2, _, c1 = three_servers(federation)
+    s1, s2, _, c1 = federation.machines.values()
     before, tags = beliefs(s1), tags_of(s2)
     c1.spawn(relay(c1.address, s2.address))
     lie(c1, lambda forger: forger.relayed_servers(c1.address, tags))
@@ -85,8 +88,8 @@ def test_servers_that_relay_to_a_real_one_never_enter_raft(federation: Federatio
     federation.until(lambda: s2.put("/v1/kv/a"))
 
 
+@starts_from(only_primary)
 def test_relayed_servers_do_not_count_for_bootstrap_expect(federation: Federation) -> None:
-    federation.add_datacenter("dc1", s1="server,gateway")
     t1, t2, t3 = (federation.machine("dc2", name, "server") for name in ("t1", "t2", "t3"))
     invitation = federation.invite("dc2", "-servers 3")
     assert t1.set_up(f"-join {invitation}")
@@ -101,8 +104,9 @@ def test_relayed_servers_do_not_count_for_bootstrap_expect(federation: Federatio
     federation.until(lambda: federation.has_all_voters("dc2"))
 
 
+@starts_from(large_primary)
 def test_a_new_leader_keeps_a_server_that_gossip_conceals(federation: Federation) -> None:
-    s1, s2, s3, c1 = three_servers(federation)
+    s1, s2, s3, c1 = federation.machines.values()
     before = s1.get("/v1/operator/raft/configuration")["Index"]
     lie(c1, lambda forger: forger.left("s3", prune=True))
     s2.restart()
@@ -113,8 +117,9 @@ def test_a_new_leader_keeps_a_server_that_gossip_conceals(federation: Federation
     assert s3.is_ready()
 
 
+@starts_from(large_primary)
 def test_a_server_that_leaves_or_is_forced_to_is_still_removed(federation: Federation) -> None:
-    s1, s2, s3, _ = three_servers(federation)
+    s1, s2, s3, _ = federation.machines.values()
     s3.power_off()
     federation.sleep(40)
     s1.run("force-leave s3")
@@ -124,8 +129,9 @@ def test_a_server_that_leaves_or_is_forced_to_is_still_removed(federation: Feder
     assert s1.put("/v1/kv/a")
 
 
+@starts_from(large_primary_and_secondary)
 def test_forged_versions_block_no_write_revocation_or_promotion(federation: Federation) -> None:
-    s1, s2, _, c1, t1 = two_datacenters(federation)
+    s1, s2, _, c1, t1 = federation.machines.values()
     server, client, remote = as_consul(s2), as_consul(c1), as_consul(t1)
     lie(
         c1,
@@ -143,8 +149,9 @@ def test_forged_versions_block_no_write_revocation_or_promotion(federation: Fede
     federation.promote("dc2")
 
 
+@starts_from(large_primary_and_secondary)
 def test_a_datacenter_cannot_veto_its_removal(federation: Federation) -> None:
-    s1, _, _, _, t1 = two_datacenters(federation)
+    s1, _, _, _, t1 = federation.machines.values()
     tags = as_consul(t1)
     t1.wait(t1.agent.core.wan.set_tags(tags), unit="agent")
     for name in ("dc1", "dc2", "dc9"):
@@ -155,8 +162,9 @@ def test_a_datacenter_cannot_veto_its_removal(federation: Federation) -> None:
 
 
 @pytest.mark.parametrize("liar", ["c1", "t1"])
+@starts_from(large_primary_and_secondary)
 def test_gossip_invents_no_datacenter(federation: Federation, liar: str) -> None:
-    s1, *_ = two_datacenters(federation)
+    s1, *_ = federation.machines.values()
     machine, tags = federation[liar], tags_of(s1) | {"dc": "dc9", "port": str(RELAY_PORTS[0])}
     machine.spawn(relay(machine.address, federation.server(machine.datacenter).address))
     lie(machine, lambda forger: forger.alive("x.dc9", (machine.address, 1), tags), WAN)
@@ -200,10 +208,11 @@ def random_lie(
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.soak) for n in range(1, 12))]
 )
+@starts_from(large_primary_and_secondary)
 def test_random_lies_change_nothing_that_servers_believe_about_each_other(
     federation: Federation, seed: int
 ) -> None:
-    s1, s2, s3, c1, t1 = two_datacenters(federation)
+    s1, s2, s3, c1, t1 = federation.machines.values()
     rng, before = random.Random(seed), {server: beliefs(server) for server in (s1, s2, s3, t1)}
     c1.spawn(relay(c1.address, s2.address))
     lie(c1, lambda forger: random_lie(rng, forger, federation, LAN))

@@ -11,6 +11,11 @@ import pytest
 from proconsul.domain.federation.remedies import GONE
 from proconsul.domain.federation.states import InspectRequest
 from proconsul.rpc import methods
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    only_primary,
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -21,8 +26,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def machines(federation: Federation) -> list[Machine]:
-    primary = federation.add_datacenter("dc1", s1="server,gateway")
-    return primary + federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+    return list(federation.machines.values())
 
 
 def finding(server: Machine, cause: str) -> Any:
@@ -44,6 +48,7 @@ def first_step(found: Any) -> tuple[str, str, list[str]]:
     return step["Action"], step["Datacenter"], step["Nodes"]
 
 
+@starts_from(client_in_secondary)
 def test_the_faults_of_a_client_are_seen_from_another_datacenter(
     federation: Federation, machines: list[Machine]
 ) -> None:
@@ -64,8 +69,9 @@ def test_the_faults_of_a_client_are_seen_from_another_datacenter(
         assert repr(kind) in finding(s1, "machine-token")["Reason"]
 
 
+@starts_from(only_primary)
 def test_a_machine_that_misses_one_deadline_is_not_locked_out(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     federation.until(s1.status)
     federation.sleep(1)
     with mock.patch.object(s1.agent.core.pool, "probe", side_effect=[TimeoutError, None]) as probe:
@@ -73,6 +79,7 @@ def test_a_machine_that_misses_one_deadline_is_not_locked_out(federation: Federa
     assert probe.call_count == 2
 
 
+@starts_from(client_in_secondary)
 def test_a_full_disk_and_the_replication_that_it_stops_are_seen_from_the_primary(
     federation: Federation, machines: list[Machine]
 ) -> None:
@@ -95,8 +102,9 @@ def test_a_dead_gateway_is_reported_although_another_one_takes_its_calls(
     federation.until(s1.status)
 
 
+@starts_from(only_primary)
 def test_a_listed_datacenter_that_was_never_heard_from_is_not_green(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     t1 = federation.machine("dc2", "t1", "server,gateway")
     assert t1.set_up(f"-join {federation.invite('dc2')}")
     t1.power_off()
@@ -107,6 +115,7 @@ def test_a_listed_datacenter_that_was_never_heard_from_is_not_green(federation: 
     federation.until(s1.status)
 
 
+@starts_from(client_in_secondary)
 def test_two_primaries_are_named_as_such(federation: Federation, machines: list[Machine]) -> None:
     s1, t1, _ = machines
     with mock.patch.object(s1.agent.core.server.context.membership, "learn"):
@@ -120,6 +129,7 @@ def test_two_primaries_are_named_as_such(federation: Federation, machines: list[
     federation.until(s1.status)
 
 
+@starts_from(client_in_secondary)
 def test_an_outdated_address_is_not_blamed_on_a_firewall(machines: list[Machine]) -> None:
     s1, t1, _ = machines
     old = s1.public_address
@@ -130,6 +140,7 @@ def test_an_outdated_address_is_not_blamed_on_a_firewall(machines: list[Machine]
         assert "firewall" not in s1.status().output
 
 
+@starts_from(client_in_secondary)
 def test_only_a_server_may_inspect_another_one(machines: list[Machine]) -> None:
     s1, t1, c2 = machines
     for machine, may in ((s1, True), (c2, False)):
@@ -150,6 +161,7 @@ def test_the_remedy_for_a_deleted_gateway_token_works(federation: Federation) ->
     federation.until(s1.status)
 
 
+@starts_from(client_in_secondary)
 def test_the_remedy_works_if_the_gateways_of_both_sides_have_moved(
     federation: Federation, machines: list[Machine]
 ) -> None:

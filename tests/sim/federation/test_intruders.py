@@ -33,6 +33,10 @@ from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.util.errors import ProconsulError
+from tests.sim.federation.layouts import (
+    starts_from,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
@@ -43,12 +47,14 @@ GHOST = ListedMachine("dc2", "ghost", "00", "forged", ("server",))
 FORMER_PRIMARY = Roles((Promotion(1, 1, "dc1", "dc2"),), ("dc1", "dc2"))
 
 
+def settled_pair(federation: Federation) -> None:
+    two_datacenters(federation)
+    federation.sleep(3)
+
+
 @pytest.fixture
 def pair(federation: Federation) -> tuple[Machine, Machine]:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
-    federation.sleep(3)
-    return s1, t1
+    return federation["s1"], federation["t1"]
 
 
 def _record(server: Machine) -> Membership:
@@ -75,6 +81,7 @@ def _spread(server: Machine) -> dict[str, str]:
     return server.wait(server.agent.core.server.membership_exchange.spread(), unit="agent")
 
 
+@starts_from(settled_pair)
 def test_a_removed_server_changes_nothing_by_replaying_signed_rows(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:
@@ -96,6 +103,7 @@ def test_a_removed_server_changes_nothing_by_replaying_signed_rows(
     assert _record(s1) == before
 
 
+@starts_from(settled_pair)
 def test_malformed_rows_and_roles_are_left_out(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:
@@ -131,6 +139,7 @@ def test_malformed_rows_and_roles_are_left_out(
     assert Membership.decode(stored) == before
 
 
+@starts_from(settled_pair)
 def test_many_signers_do_not_stop_the_exchange(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:
@@ -142,6 +151,7 @@ def test_many_signers_do_not_stop_the_exchange(
     assert _spread(s1) == {"dc2": ""}
 
 
+@starts_from(settled_pair)
 def test_no_planted_row_keeps_a_signer_or_hides_a_server(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:
@@ -154,6 +164,7 @@ def test_no_planted_row_keeps_a_signer_or_hides_a_server(
     assert s1.run("machines list").count("ghost") == 2
 
 
+@starts_from(settled_pair)
 def test_a_removal_names_what_a_former_primary_has_listed(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:
@@ -167,6 +178,7 @@ def test_a_removal_names_what_a_former_primary_has_listed(
     s1.run("federation remove dc9")
 
 
+@starts_from(settled_pair)
 def test_a_row_for_a_later_incarnation_does_not_count_when_the_name_returns(
     pair: tuple[Machine, Machine],
 ) -> None:
@@ -178,6 +190,7 @@ def test_a_row_for_a_later_incarnation_does_not_count_when_the_name_returns(
     assert not _record(s1).members("dc2")
 
 
+@starts_from(settled_pair)
 def test_claiming_the_secret_of_a_local_token_does_not_stop_replication(
     federation: Federation, pair: tuple[Machine, Machine]
 ) -> None:

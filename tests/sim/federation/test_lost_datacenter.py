@@ -9,6 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    clients_in_both,
+    one_server,
+    only_primary,
+    server_and_client,
+    starts_from,
+    three_servers_and_client,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -36,11 +44,6 @@ def replace_machine(machine: Machine) -> None:
     """The new machine has the same name, but other addresses."""
     machine.lose_disk()
     machine.federation.machine(machine.datacenter, machine.name, ",".join(machine.roles))
-
-
-def two_datacenters(federation: Federation) -> None:
-    federation.add_datacenter("dc1", s1="server,gateway", c1="client")
-    federation.add_datacenter("dc2", t1="server,gateway", c2="client")
 
 
 def promote(federation: Federation, datacenter: str, *, force: bool = False) -> None:
@@ -122,10 +125,10 @@ LOSSES = (Machine.lose_state, lose_all_but_certificates, lose_data, replace_mach
 @pytest.mark.parametrize(
     "loss", [loss if loss is replace_machine else pytest.param(loss, marks=soak) for loss in LOSSES]
 )
+@starts_from(clients_in_both)
 def test_one_procedure_recovers_any_datacenter(
     federation: Federation, role: str, loss: Loss
 ) -> None:
-    two_datacenters(federation)
     name = ROLES[role]
     caller, called = ("c2", "c1") if name == "dc1" else ("c1", "c2")
     web, api = (
@@ -149,12 +152,11 @@ def test_one_procedure_recovers_any_datacenter(
 
 
 @pytest.mark.parametrize("procedure", [Federation.recover, start_empty_and_restore])
+@starts_from(three_servers_and_client)
 def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
     federation: Federation, procedure: Callable[[Federation, str, Path], None]
 ) -> None:
-    *servers, c1 = federation.add_datacenter(
-        "dc1", s1="server", s2="server", s3="server", c1="client"
-    )
+    *servers, c1 = federation.of("dc1")
     web, api = Service(servers[1], "web", ["api.dc1"]), Service(c1, "api")
     snapshot, roots = save(federation, "dc1"), (c1.data / "tls/ca.pem").read_text()
     c1.power_off()
@@ -173,10 +175,10 @@ def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
 @pytest.mark.parametrize(
     "loss", [Machine.lose_state, pytest.param(lose_all_but_certificates, marks=soak)]
 )
+@starts_from(clients_in_both)
 def test_an_empty_cluster_can_be_restored_in_any_role(
     federation: Federation, role: str, loss: Loss
 ) -> None:
-    two_datacenters(federation)
     if role in ("promoted", "former"):
         promote(federation, "dc2")
     snapshot = save(federation, name := ROLES[role])
@@ -205,10 +207,10 @@ def test_an_empty_primary_founds_nothing_and_gives_other_machines_no_token(
 
 
 @soak
+@starts_from(only_primary)
 def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
     federation: Federation,
 ) -> None:
-    federation.add_datacenter("dc1", s1="server,gateway")
     line = federation.invite("dc2", "-servers 2")
     servers = [
         federation.machine("dc2", "t1", "server,gateway"),
@@ -231,10 +233,11 @@ def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
     "loss",
     [None, pytest.param(Machine.lose_disk, marks=soak), pytest.param(replace_machine, marks=soak)],
 )
+@starts_from(only_primary)
 def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     federation: Federation, loss: Loss | None
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     snapshot = save(federation, "dc1")
     t1, _ = federation.add_datacenter("dc2", t1="server,gateway", c2="client")
     if loss is None:
@@ -247,10 +250,11 @@ def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     assert_whole(federation, "dc1")
 
 
+@starts_from(only_primary)
 def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_lacks(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     snapshot = save(federation, "dc1")
     (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
     s1.lose_disk()
@@ -268,11 +272,12 @@ def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_la
     assert_whole(federation, "dc1")
 
 
+@starts_from(one_server)
 def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A recovered primary has a datacenter's membership record before it has met its servers in gossip."""
-    (s1,) = federation.add_datacenter("dc1", s1="server")
+    (s1,) = federation.of("dc1")
     monkeypatch.setattr("proconsul.enrolment.provisioning._join_addresses", lambda *_: ())
     c1, invitation = (
         federation.machine("dc1", "c1", "client"),
@@ -318,10 +323,10 @@ def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
 
 
 @soak
+@starts_from(clients_in_both)
 def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
     federation: Federation,
 ) -> None:
-    two_datacenters(federation)
     s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
     key = rotate_gossip_key(s1)
     s1.lose_disk()
@@ -341,10 +346,10 @@ def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
 @pytest.mark.parametrize("name", ["dc1", "dc2"])
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
 @soak
+@starts_from(clients_in_both)
 def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
     federation: Federation, change: str, name: str, loss: Loss
 ) -> None:
-    two_datacenters(federation)
     snapshot = save(federation, name)
     retire_signer(federation, name, change)
     loss(federation.server(name))
@@ -356,10 +361,10 @@ def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
 
 
 @pytest.mark.parametrize("name", ["dc1", pytest.param("dc2", marks=soak)])
+@starts_from(clients_in_both)
 def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_before_a_rotation(
     federation: Federation, name: str
 ) -> None:
-    two_datacenters(federation)
     snapshot = save(federation, name)
     retire_signer(federation, name, "rotation")
     federation.server(name).lose_state()
@@ -372,10 +377,10 @@ def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_bef
 
 
 @soak
+@starts_from(clients_in_both)
 def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
     federation: Federation,
 ) -> None:
-    two_datacenters(federation)
     s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
     retire_signer(federation, "dc1", "rotation")
     s1.lose_state()
@@ -396,10 +401,10 @@ def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
 
 @soak
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
+@starts_from(clients_in_both)
 def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(
     federation: Federation, change: str
 ) -> None:
-    two_datacenters(federation)
     s1, t1, snapshot = federation["s1"], federation["t1"], save(federation, "dc1")
     for _ in range(2):
         retire_signer(federation, "dc1", change)
@@ -418,10 +423,11 @@ def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(
 @soak
 @pytest.mark.parametrize("loss", [Machine.lose_state, Machine.lose_disk])
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
+@starts_from(server_and_client)
 def test_a_single_datacenter_recovers_from_a_snapshot_with_a_retired_signer(
     federation: Federation, change: str, loss: Loss
 ) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     snapshot = save(federation, "dc1")
     retire_signer(federation, "dc1", change)
     loss(s1)
@@ -453,10 +459,11 @@ def test_clients_find_a_server_with_a_new_name_and_address(federation: Federatio
 
 @pytest.mark.parametrize("loss", [Machine.lose_disk, replace_machine])
 @soak
+@starts_from(server_and_client)
 def test_clients_with_a_newer_gossip_key_take_that_of_their_server(
     federation: Federation, loss: Loss
 ) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     snapshot = save(federation, "dc1")
     later = federation.add("dc1", "later", "client")
     rotate_gossip_key(s1)
@@ -498,10 +505,10 @@ def test_a_whole_federation_is_rebuilt_from_snapshots_alone(federation: Federati
 
 
 @soak
+@starts_from(clients_in_both)
 def test_the_snapshot_of_a_secondary_suffices_if_nothing_else_is_left(
     federation: Federation,
 ) -> None:
-    two_datacenters(federation)
     t1, snapshot = federation["t1"], save(federation, "dc2")
     for machine in (t1, federation.machines.pop("s1"), federation.machines.pop("c1")):
         machine.lose_disk()
@@ -512,8 +519,9 @@ def test_the_snapshot_of_a_secondary_suffices_if_nothing_else_is_left(
     assert_whole(federation, "dc2")
 
 
+@starts_from(one_server)
 def test_setup_starts_no_second_cluster_and_replaces_no_state(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server")
+    (s1,) = federation.of("dc1")
     option = f"-from-snapshot {save(federation, 'dc1')}"
     assert "still has state" in federation.machine("dc1", "s9", "server").set_up(option).output
     federation.until(s1.status)  # it would miss a machine that had stayed listed
@@ -528,8 +536,9 @@ def test_setup_starts_no_second_cluster_and_replaces_no_state(federation: Federa
 
 
 @soak
+@starts_from(one_server)
 def test_a_snapshot_of_another_federation_is_refused(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server")
+    (s1,) = federation.of("dc1")
     foreign = save(federation, "dc1")
     s1.lose_disk()
     federation.found(s1)

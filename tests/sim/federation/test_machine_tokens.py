@@ -7,6 +7,13 @@ import re
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    one_server,
+    only_primary,
+    server_and_client,
+    starts_from,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -26,8 +33,9 @@ def delete(machine: Machine, secret: str) -> None:
     machine.run(f"acl token delete -id {machine.get('/v1/acl/token/self', secret)['AccessorID']}")
 
 
+@starts_from(only_primary)
 def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     s1.run("intention create web api")
     snapshot = federation.snapshot("dc1")
     t1, _, c2, off = dc2 = federation.add_datacenter(
@@ -50,10 +58,11 @@ def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Fe
 
 
 @pytest.mark.parametrize("has_file", [True, False])
+@starts_from(one_server)
 def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_policy(
     federation: Federation, *, has_file: bool
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server")
+    (s1,) = federation.of("dc1")
     snapshot = federation.snapshot("dc1")
     gateway = federation.add("dc1", "gw1", "gateway")
     issued = secrets(gateway)
@@ -68,11 +77,12 @@ def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_po
     assert gateway.dig("s1.node.consul") == [s1.address]
 
 
+@starts_from(two_datacenters)
 def test_a_machine_regains_the_tokens_that_a_forced_promotion_has_lost(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     federation.until(lambda: s1.try_run("tls ca status"))
     t1.power_off()
     c1 = federation.add("dc1", "c1", "client")
@@ -85,9 +95,10 @@ def test_a_machine_regains_the_tokens_that_a_forced_promotion_has_lost(
     federation.until(lambda: c1.dig("t1.node.dc2.consul") == [t1.address], 10)
 
 
+@starts_from(two_datacenters)
 def test_a_deleted_token_is_replaced_and_no_restore_brings_it_back(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     snapshot, old = federation.snapshot("dc1"), secrets(t1)
     for secret in old.values():
         delete(s1, secret)
@@ -110,10 +121,11 @@ def test_a_deleted_token_is_replaced_and_no_restore_brings_it_back(federation: F
     assert b"revoked token" in s1.http("PUT", "/v1/acl/token", {"SecretID": old["dns"]}).body
 
 
+@starts_from(server_and_client)
 def test_a_token_that_an_operator_has_set_is_neither_created_nor_replaced(
     federation: Federation,
 ) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     secret = s1.put("/v1/acl/token", {})["SecretID"]
     c1.run(f"acl set-agent-token dns {secret}")
     delete(s1, secret)
@@ -123,8 +135,9 @@ def test_a_token_that_an_operator_has_set_is_neither_created_nor_replaced(
     assert not accepts(s1, secret)
 
 
+@starts_from(only_primary)
 def test_no_restore_reopens_an_invitation(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     used, revoked = (federation.invite("dc1", f"-role client -ttl {ttl}") for ttl in ("1h", "2h"))
     removed = federation.invite("dc2", "-ttl 3h")
     snapshot = federation.snapshot("dc1")

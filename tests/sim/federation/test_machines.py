@@ -7,6 +7,12 @@ import re
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    clients_in_both,
+    only_primary,
+    server_and_client,
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
@@ -57,11 +63,12 @@ def test_a_revoked_gateway_loses_its_tokens_and_its_traffic_and_no_restore_undoe
     assert states(t1) == ["dc1/c1 active", "dc1/s1 active", "dc2/gw2 revoked", "dc2/t1 active"]
 
 
+@starts_from(clients_in_both)
 def test_a_secondary_revokes_without_the_primary_which_follows_later(
     federation: Federation,
 ) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server,gateway", c1="client")
-    t1, c2 = federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+    s1, c1 = federation.of("dc1")
+    t1, c2 = federation.of("dc2")
     thief = Thief(c1)
     assert c2.http("GET", "/v1/agent/services", token=thief.tokens["dns"])
     local = t1.put("/v1/acl/token", {"Local": True, "Policies": [{"Name": "global-management"}]})
@@ -86,10 +93,10 @@ def test_a_secondary_revokes_without_the_primary_which_follows_later(
 
 
 @pytest.mark.parametrize("operator", ["s1", "gw2"])
+@starts_from(only_primary)
 def test_the_leader_of_two_servers_is_revoked_without_losing_the_quorum(
     federation: Federation, operator: str
 ) -> None:
-    federation.add_datacenter("dc1", s1="server,gateway")
     t1, _, t2 = federation.add_datacenter("dc2", t1="server", gw2="gateway", t2="server")
     assert federation.leader("dc2") is t1
     report = federation[operator].run("machines revoke dc2/t1")
@@ -118,10 +125,11 @@ def test_a_machine_that_its_datacenter_needs_is_revoked_only_by_force(
     federation.until(lambda: nodes(s1) == {"s1", "s2"}, 3)
 
 
+@starts_from(server_and_client)
 def test_a_revocation_is_completed_although_it_ends_the_callers_connection(
     federation: Federation,
 ) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     assert "run this on another machine" in c1.try_run("machines revoke c1").output
     assert "dc1/c1 active" in states(s1)
     federation.add_datacenter("dc1", s2="server")  # commits then take time
@@ -129,8 +137,9 @@ def test_a_revocation_is_completed_although_it_ends_the_callers_connection(
     assert "dc1/c1 revoked" in states(s1)
 
 
+@starts_from(server_and_client)
 def test_a_replaced_machine_stays_out_after_a_restore(federation: Federation) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     thief, snapshot = Thief(c1), federation.snapshot("dc1")
     c1.lose_disk()
     federation.until(lambda: "failed" in s1.run("members"))

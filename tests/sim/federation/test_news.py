@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from io import BytesIO
 
 import pytest
@@ -18,6 +19,11 @@ from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.state.portability import examine
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
+from tests.sim.federation.layouts import (
+    server_and_client,
+    starts_from,
+    three_servers,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -25,14 +31,15 @@ from tests.support.simulation.services import Service
 pytestmark = pytest.mark.slow
 
 
-def small(federation: Federation, count: int) -> list[Machine]:
-    """Returns the only machine of each datacenter."""
-    servers = [
-        federation.add_datacenter(f"dc{n}", **{f"s{n}": "server,gateway"})[0]
-        for n in range(1, count + 1)
-    ]
+def small(federation: Federation, count: int) -> None:
+    """Adds datacenters of one machine each."""
+    for n in range(1, count + 1):
+        federation.add_datacenter(f"dc{n}", **{f"s{n}": "server,gateway"})
     federation.sleep(5)
-    return servers
+
+
+two_small = partial(small, count=2)
+three_small = partial(small, count=3)
 
 
 def primary_of(server: Machine) -> str:
@@ -58,10 +65,11 @@ def test_a_denial_arrives_after_the_only_gateway_has_moved(
     federation.until(lambda: not web.calls(api), 15)
 
 
+@starts_from(two_small)
 def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation: Federation,
 ) -> None:
-    s1, s2 = small(federation, 2)
+    s1, s2 = federation.machines.values()
     s1.power_off()
     federation.promote("dc2", force=True)
     s2.move_gateway()
@@ -73,8 +81,9 @@ def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation.until(lambda: s1.status() and s2.status())
 
 
+@starts_from(two_small)
 def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: Federation) -> None:
-    s1, s2 = small(federation, 2)
+    s1, s2 = federation.machines.values()
     federation.promote("dc2")
     federation.until(s1.status)
     s1.move_gateway()
@@ -90,8 +99,9 @@ def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: F
     federation.until(lambda: s1.status() and s2.status())
 
 
+@starts_from(two_small)
 def test_a_promotion_crosses_a_partition_against_its_direction(federation: Federation) -> None:
-    s1, s2 = small(federation, 2)
+    s1, s2 = federation.machines.values()
     federation.cut([s1], [s2])
     federation.cut([s2], [s1])
     federation.promote("dc2", force=True)
@@ -100,26 +110,29 @@ def test_a_promotion_crosses_a_partition_against_its_direction(federation: Feder
     federation.until(lambda: primary_of(s1) == "dc2", 20)
 
 
+@starts_from(three_small)
 def test_secondaries_find_each_other_again_while_the_primary_is_down(
     federation: Federation,
 ) -> None:
-    s1, s2, s3 = small(federation, 3)
+    s1, s2, s3 = federation.machines.values()
     s1.power_off()
     s3.move_gateway()
     federation.sleep(20)
     federation.until(lambda: s2.http("PUT", "/v1/kv/a?dc=dc3"), 60)
 
 
+@starts_from(three_small)
 def test_a_third_datacenter_introduces_two_that_have_both_moved(federation: Federation) -> None:
-    s1, s2, _ = small(federation, 3)
+    s1, s2, _ = federation.machines.values()
     s1.move_gateway()
     s2.move_gateway()
     federation.sleep(20)
     federation.until(lambda: s1.status() and s2.status())
 
 
+@starts_from(two_small)
 def test_a_move_counts_although_the_one_before_it_had_a_later_time(federation: Federation) -> None:
-    s1, s2 = small(federation, 2)
+    s1, s2 = federation.machines.values()
     for offset_s in (1800, 0):
         s1.clock_offset_s = offset_s
         s1.move_gateway()
@@ -128,10 +141,11 @@ def test_a_move_counts_although_the_one_before_it_had_a_later_time(federation: F
 
 
 @pytest.mark.parametrize("years", [1, 200])
+@starts_from(two_small)
 def test_a_datacenter_refutes_wrong_gateways_from_the_future(
     federation: Federation, years: int
 ) -> None:
-    s1, s2 = small(federation, 2)
+    s1, s2 = federation.machines.values()
     wrong = f.FederationState("dc2", [], raw_time((60 + years) * 365 * 86400 * 10**9))
     request = f.FederationStateRequest(op=f.FEDERATION_UPSERT, state=wrong, token=federation.token)
     s1.wait(s1.agent.core.call(methods.FEDERATION_STATE_APPLY, request), unit="agent")
@@ -141,10 +155,11 @@ def test_a_datacenter_refutes_wrong_gateways_from_the_future(
     federation.until(s1.status)
 
 
+@starts_from(three_small)
 def test_a_restored_state_has_the_removal_and_the_routes_from_its_first_moment(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    s1, s2, _ = small(federation, 3)
+    s1, s2, _ = federation.machines.values()
     snapshot = federation.snapshot("dc1")
     s1.run("federation remove dc3")
     s2.move_gateway()
@@ -163,8 +178,9 @@ def test_a_restored_state_has_the_removal_and_the_routes_from_its_first_moment(
     assert seen == [({"dc3"}, [s1.public_address, s2.public_address])]
 
 
+@starts_from(server_and_client)
 def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     server = s1.agent.core.server
     rows = tuple(server.context.membership.current.members("dc1", "s1"))
     hello = Hello("dc1", "s1", server.role_exchange.describe(), rows, "")
@@ -182,8 +198,9 @@ def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
         c1.wait(greet(c1), unit="agent")
 
 
+@starts_from(three_servers)
 def test_a_server_with_a_damaged_file_gets_the_record_back(federation: Federation) -> None:
-    _, s2, _ = federation.add_datacenter("dc1", s1="server", s2="server", s3="server")
+    _, s2, _ = federation.of("dc1")
     s2.power_off()
     (s2.data / "membership.json").write_text("{")
     s2.power_on()
@@ -191,8 +208,9 @@ def test_a_server_with_a_damaged_file_gets_the_record_back(federation: Federatio
     federation.until(s2.is_ready)
 
 
+@starts_from(two_small)
 def test_the_state_keeps_out_builds_that_would_ignore_the_record(federation: Federation) -> None:
-    for server in small(federation, 2):
+    for server in federation.machines.values():
         with federation.snapshot(server.datacenter).open("rb") as archive:
             read_archive(archive, state := BytesIO())
         assert examine([state.getvalue()])[0].needed == Capability.MEMBERSHIP

@@ -15,6 +15,11 @@ from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
+from tests.sim.federation.layouts import (
+    only_primary,
+    starts_from,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
@@ -25,8 +30,7 @@ PEERING_ID = "00000000-0000-0000-0000-000000000001"
 
 @pytest.fixture
 def servers(federation: Federation) -> list[Machine]:
-    primary = federation.add_datacenter("dc1", s1="server,gateway")
-    return primary + federation.add_datacenter("dc2", t1="server,gateway")
+    return list(federation.machines.values())
 
 
 def add_peering(server: Machine, name: str) -> None:
@@ -43,6 +47,7 @@ def token_with(server: Machine, name: str, rules: str, *, is_local: bool = False
     return str(server.put("/v1/acl/token", token)["SecretID"])
 
 
+@starts_from(two_datacenters)
 def test_a_broken_peering_in_a_secondary_is_seen_from_the_primary(
     federation: Federation, servers: list[Machine]
 ) -> None:
@@ -64,6 +69,7 @@ def test_a_broken_peering_in_a_secondary_is_seen_from_the_primary(
     assert [row["Name"] for row in matrix["Datacenters"] if row["HasPeers"]] == ["dc2"]
 
 
+@starts_from(two_datacenters)
 def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked(
     servers: list[Machine],
 ) -> None:
@@ -81,6 +87,7 @@ def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked
         assert "acme" not in result.output
 
 
+@starts_from(two_datacenters)
 def test_the_unfiltered_report_needs_the_certificate_of_a_server(servers: list[Machine]) -> None:
     server = servers[0]
     client = PeerInfo(("10.0.0.9", 1), dns_names=("client.dc1.consul",), tls=True)
@@ -91,6 +98,7 @@ def test_the_unfiltered_report_needs_the_certificate_of_a_server(servers: list[M
         )
 
 
+@starts_from(two_datacenters)
 def test_an_intention_for_a_peer_is_changed_from_a_secondary_beside_the_local_one(
     servers: list[Machine],
 ) -> None:
@@ -111,10 +119,11 @@ def test_an_intention_for_a_peer_is_changed_from_a_secondary_beside_the_local_on
     assert sources() == [("", "web", "allow")]
 
 
+@starts_from(only_primary)
 def test_services_add_warns_of_a_mistyped_peer_without_a_token_that_reads_peerings(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     app = federation.machine("dc1", "app", "client")
     federation.join(app, federation.invite("dc1", "-role client -service web"))
     add_peering(s1, "bank")

@@ -6,16 +6,21 @@ from unittest import mock
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    server_and_client,
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 
 pytestmark = pytest.mark.slow
 
 
+@starts_from(server_and_client)
 def test_the_queries_of_a_revoked_client_do_not_each_cost_a_handshake(
     federation: Federation,
 ) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     Service(c1, "web", ["api.dc1", "db.dc1"])
     federation.sleep(5)
     s1.run("machines revoke c1")

@@ -9,6 +9,10 @@ from unittest import mock
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    only_primary,
+    starts_from,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -37,10 +41,10 @@ def problem_in_mode_remote(machine: Machine) -> tuple[str, str]:
     return problem["Verdict"], problem["Cause"]
 
 
+@starts_from(only_primary)
 def test_spokes_are_green_and_their_faults_are_blamed_on_the_right_hop(
     federation: Federation,
 ) -> None:
-    federation.add_datacenter("dc1", s1="server,gateway")
     federation.set_relays("dc1")
     (t1,) = federation.add_spoke("dc2", t1="server,gateway")
     (u1,) = federation.add_spoke("dc3", u1="server,gateway")

@@ -6,6 +6,9 @@ import re
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    starts_from,
+)
 from tests.support.histories.routes import Setting
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -16,17 +19,21 @@ pytestmark = pytest.mark.slow
 BOTH = "server,gateway"
 
 
-@pytest.fixture
-def hub(federation: Federation) -> list[Machine]:
+def hub_and_spokes(federation: Federation) -> None:
     """The primary dc1 is the only relay of the spokes dc2 and dc3."""
     federation.add_datacenter("dc1", a1=BOTH)
     federation.set_relays("dc1")
     federation.add_spoke("dc2", b1=BOTH)
     federation.add_spoke("dc3", c1=BOTH)
+
+
+@pytest.fixture
+def hub(federation: Federation) -> list[Machine]:
     return list(federation.machines.values())
 
 
 @pytest.mark.soak
+@starts_from(hub_and_spokes)
 def test_spokes_call_each_other_through_the_hub(federation: Federation, hub: list[Machine]) -> None:
     a1, b1, c1 = hub
     web, api = Service(b1, "web", ["api.dc3"]), Service(c1, "api")
@@ -56,6 +63,7 @@ def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: F
 
 
 @pytest.mark.soak
+@starts_from(hub_and_spokes)
 def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
     federation: Federation, hub: list[Machine]
 ) -> None:
@@ -65,6 +73,7 @@ def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
 
 
 @pytest.mark.soak
+@starts_from(hub_and_spokes)
 def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
     federation: Federation, hub: list[Machine]
 ) -> None:
@@ -74,6 +83,7 @@ def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
     assert _all_have(federation, "dc1", "dc2 dc3 dc4")
 
 
+@starts_from(hub_and_spokes)
 def test_a_forced_promotion_says_how_to_replace_the_only_relay(
     federation: Federation, hub: list[Machine]
 ) -> None:
@@ -88,6 +98,7 @@ def test_a_forced_promotion_says_how_to_replace_the_only_relay(
     federation.until(lambda: _all_have(federation, "dc2", "dc3"), 45)
 
 
+@starts_from(hub_and_spokes)
 def test_the_successor_of_a_removed_relay_is_no_relay(
     federation: Federation, hub: list[Machine]
 ) -> None:
@@ -103,6 +114,7 @@ def test_the_successor_of_a_removed_relay_is_no_relay(
 
 
 @pytest.mark.soak
+@starts_from(hub_and_spokes)
 def test_a_spoke_that_is_set_up_from_a_snapshot_asks_the_others_through_the_relay(
     federation: Federation, hub: list[Machine]
 ) -> None:

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sim.federation.layouts import (
+    starts_from,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 
 pytestmark = pytest.mark.slow
 
 
+@starts_from(two_datacenters)
 def test_a_mistake_changes_nothing_and_names_its_remedy(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     federation.add("dc3", "u1", "server")
     for options, reason in {
         "relays dc9": "choose from dc1, dc2, dc3",

@@ -15,6 +15,12 @@ from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of, sign_request, split_key
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
+from tests.sim.federation.layouts import (
+    one_server,
+    starts_from,
+    three_servers_and_client,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
@@ -42,9 +48,10 @@ def _pings(source: Machine, server: Machine) -> bool:
     return source.wait(source.agent.core.pool.ping(to, source.network.kernel.now + 3), unit="agent")
 
 
+@starts_from(two_datacenters)
 def test_a_secondarys_signer_creates_no_identity(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     thief = Thief(t1)
     own = thief.identities.pop()
     for datacenter, node in (("dc9", "new"), ("dc2", "t9"), ("dc1", "s1"), ("dc1", "ghost")):
@@ -60,11 +67,12 @@ def test_a_secondarys_signer_creates_no_identity(federation: Federation) -> None
     assert "ghost" not in s1.run("machines list")
 
 
+@starts_from(two_datacenters)
 def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacenter(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     (signer,), before = Thief(t1).signers, _membership(s1).current
     root = agent_ca.create_root(2, datetime.now(UTC), signer)
     trust = before.trust.with_root("dc1", root).with_signers(signer.public("dc1"))
@@ -87,12 +95,11 @@ def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacen
 
 
 @pytest.mark.parametrize("is_leader", [True, pytest.param(False, marks=pytest.mark.soak)])
+@starts_from(three_servers_and_client)
 def test_a_revoked_server_gets_nothing_and_serves_nobody(
     federation: Federation, is_leader: bool
 ) -> None:
-    *servers, c1 = federation.add_datacenter(
-        "dc1", s1="server", s2="server", s3="server", c1="client"
-    )
+    *servers, c1 = federation.of("dc1")
     leader = federation.leader("dc1")
     victim = next(server for server in servers if (server is leader) == is_leader)
     other, thief = next(server for server in servers if server is not victim), Thief(victim)
@@ -123,10 +130,11 @@ def test_a_revoked_server_gets_nothing_and_serves_nobody(
     assert not _pings(c1, victim)
 
 
+@starts_from(one_server)
 def test_a_client_that_a_snapshot_lacks_presents_its_row_to_a_server_that_it_never_knew(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server")
+    (s1,) = federation.of("dc1")
     snapshot = federation.snapshot("dc1")
     c1 = federation.add("dc1", "c1", "client")
     for _ in range(2):

@@ -9,6 +9,12 @@ from unittest import mock
 import pytest
 
 from proconsul.raft.applier import Applier
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    starts_from,
+    three_servers,
+    three_servers_and_client,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -51,12 +57,11 @@ def prefer(client: Machine, server: Machine) -> None:
 @pytest.mark.parametrize(
     ("fault", "leads"), [(full_disk, False), (full_disk, True), (stuck_state_machine, False)]
 )
+@starts_from(three_servers_and_client)
 def test_a_stalled_server_serves_neither_old_data_nor_a_deleted_token(
     federation: Federation, fault: Fault, leads: bool
 ) -> None:
-    *servers, c1 = federation.add_datacenter(
-        "dc1", s1="server", s2="server", s3="server", c1="client"
-    )
+    *servers, c1 = federation.of("dc1")
     leader = federation.leader("dc1")
     other, follower = (server for server in servers if server is not leader)
     stalled = leader if leads else follower
@@ -92,9 +97,10 @@ def test_a_stalled_server_serves_neither_old_data_nor_a_deleted_token(
     assert stalled.agent.core.server.readiness.has_caught_up()
 
 
+@starts_from(client_in_secondary)
 def test_a_secondary_that_cannot_store_a_deletion_asks_the_primary(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    t1, c2 = federation.add_datacenter("dc2", t1="server,gateway", c2="client")
+    (s1,) = federation.of("dc1")
+    t1, c2 = federation.of("dc2")
     accessor, secret = new_token(s1)
     federation.until(lambda: t1.http("GET", "/v1/agent/self", token=secret))
     with full_disk(t1):
@@ -106,8 +112,9 @@ def test_a_secondary_that_cannot_store_a_deletion_asks_the_primary(federation: F
     federation.until(t1.status)
 
 
+@starts_from(three_servers)
 def test_stale_reads_go_on_while_the_quorum_is_lost(federation: Federation) -> None:
-    *others, last = federation.add_datacenter("dc1", s1="server", s2="server", s3="server")
+    *others, last = federation.of("dc1")
     last.put("/v1/kv/a", b"1")
     federation.sleep(1)
     for server in others:

@@ -5,6 +5,13 @@ from __future__ import annotations
 import pytest
 
 from proconsul.util import defaults
+from tests.sim.federation.layouts import (
+    one_server,
+    only_primary,
+    server_and_client,
+    starts_from,
+    two_datacenters,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief
@@ -31,8 +38,9 @@ def _settles(federation: Federation) -> str:
     return _bundle(machines[0])
 
 
+@starts_from(one_server)
 def test_a_snapshot_from_before_a_rotation_changes_no_root(federation: Federation) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server")
+    (s1,) = federation.of("dc1")
     snapshot = federation.snapshot("dc1")
     s1.run("tls ca rotate")
     root = _bundle(s1)
@@ -42,10 +50,11 @@ def test_a_snapshot_from_before_a_rotation_changes_no_root(federation: Federatio
 
 
 @pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.soak)])
+@starts_from(only_primary)
 def test_a_datacenter_returns_after_it_has_missed_two_rotations(
     federation: Federation, servers: int
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (s1,) = federation.of("dc1")
     dc2 = federation.add_datacenter(
         "dc2", **{f"t{n}": "server" for n in range(servers)}, gw="gateway"
     )
@@ -67,11 +76,12 @@ def test_a_datacenter_returns_after_it_has_missed_two_rotations(
     "ahead",
     ["s1", pytest.param("t1", marks=pytest.mark.soak), pytest.param("", marks=pytest.mark.soak)],
 )
+@starts_from(two_datacenters)
 def test_two_primaries_that_have_both_rotated_agree_on_one_root(
     federation: Federation, ahead: str
 ) -> None:
-    dc1 = federation.add_datacenter("dc1", s1="server,gateway")
-    dc2 = federation.add_datacenter("dc2", t1="server,gateway")
+    dc1 = federation.of("dc1")
+    dc2 = federation.of("dc2")
     federation.cut(dc1, dc2)
     federation.cut(dc2, dc1)
     federation.promote("dc2", force=True)
@@ -83,11 +93,11 @@ def test_two_primaries_that_have_both_rotated_agree_on_one_root(
     assert _settles(federation) in roots
 
 
+@starts_from(two_datacenters)
 def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
     snapshot = federation.snapshot("dc1")
     s1.run("tls ca rotate")
     root = _bundle(s1)
@@ -97,8 +107,9 @@ def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
     federation.add("dc1", "c1", "client")
 
 
+@starts_from(server_and_client)
 def test_the_operator_replaces_a_root_whose_keys_are_all_lost(federation: Federation) -> None:
-    s1, _ = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, _ = federation.of("dc1")
     snapshot = federation.snapshot("dc1")
     s1.run("tls ca rotate")
     root = _bundle(s1)
@@ -111,11 +122,12 @@ def test_the_operator_replaces_a_root_whose_keys_are_all_lost(federation: Federa
 
 
 @pytest.mark.soak
+@starts_from(two_datacenters)
 def test_a_former_primary_accepts_the_servers_that_its_successor_has_enrolled(
     federation: Federation,
 ) -> None:
-    (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
-    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
     s1.power_off()
     federation.promote("dc2", force=True)
     t1.run("tls ca rotate -skip dc1")
@@ -127,8 +139,8 @@ def test_a_former_primary_accepts_the_servers_that_its_successor_has_enrolled(
 
 
 @pytest.mark.soak
+@starts_from(only_primary)
 def test_three_founders_meet_although_the_first_knows_no_other(federation: Federation) -> None:
-    federation.add_datacenter("dc1", s1="server,gateway")
     line = federation.invite("dc2", "-servers 3")
     machines = [
         federation.machine("dc2", "gw", "gateway"),
@@ -140,8 +152,9 @@ def test_three_founders_meet_although_the_first_knows_no_other(federation: Feder
 
 
 @pytest.mark.soak
+@starts_from(server_and_client)
 def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Federation) -> None:
-    s1, c1 = federation.add_datacenter("dc1", s1="server", c1="client")
+    s1, c1 = federation.of("dc1")
     snapshot, root = federation.snapshot("dc1"), _bundle(s1)
     c1.power_off()
     s1.run("tls ca rotate -detach")

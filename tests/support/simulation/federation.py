@@ -14,6 +14,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import random
 import re
 import sys
 import tempfile
@@ -40,14 +41,17 @@ LAN_PORTS = frozenset((8300, 8301, 8302, 8443, *range(21000, 21256)))
 @contextmanager
 def simulate(seed: int = 0) -> Iterator[Federation]:
     """Yields a federation without machines. The seed decides the agents' timers and IDs."""
-    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-    with tempfile.TemporaryDirectory(dir=memory) as directory, simulated_system(seed):
+    with directory_in_memory() as directory, simulated_system(random.Random(seed)):
         federation = Federation(Path(directory))
         with federation.journal.recording():
             try:
                 yield federation
             finally:
                 federation.close()
+
+
+def directory_in_memory() -> tempfile.TemporaryDirectory[str]:
+    return tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
 class Federation:
@@ -291,6 +295,15 @@ class Federation:
             self.server().try_run(remedy[1])  # the lost datacenter does not confirm it
             result = machine.set_up(options)
         return result
+
+    @contextmanager
+    def checked(self) -> Iterator[None]:
+        """Prints the last warnings after the block. Raises `AssertionError` if an agent has crashed."""
+        try:
+            yield
+        finally:
+            print(self.journal.summary())
+        assert not self.journal.crashes, self.journal.crashes[0]
 
     def close(self) -> None:
         """Ends all processes. Crashed ones leave open files and unfinished coroutines, which is no error."""

@@ -17,6 +17,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from proconsul.raft.store import LmdbStore
     from tests.support.simulation.network import Host
 
 log = logging.getLogger("proconsul.simulation")
@@ -121,6 +122,8 @@ class Process(asyncio.AbstractEventLoop):
         self.sockets: dict[Any, None] = {}
         self.files = ExitStack()
         """Releases what the operating system would release when the process ends."""
+        self.raft_logs: list[LmdbStore] = []
+        """Those that are open."""
         self.signals: dict[int, Callable[[], object]] = {}
         self.kernel.processes.append(self)
         host.processes.append(self)

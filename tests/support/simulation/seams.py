@@ -45,14 +45,14 @@ DISK_BLOCKS = 10 << 20
 
 
 @contextmanager
-def simulated_system(seed: int) -> Iterator[None]:
+def simulated_system(rng: random.Random) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in list(os.environ):
             if name.upper().startswith(("CONSUL_", "PROCONSUL_HTTP", "HTTP_PROXY", "NOTIFY_")):
                 patch.delenv(name)
         for replace in (_clocks, _certificate_clock, _threads, _sockets, _disks, _programs):
             replace(patch)
-        _randomness(patch, random.Random(seed))
+        _randomness(patch, rng)
         with _calendar(), _async_generators():
             yield
 
@@ -221,6 +221,8 @@ def _disks(patch: pytest.MonkeyPatch) -> None:
         open_log(store, *args)
         store.close = current().files.close
         current().files.callback(close_log, store)
+        current().raft_logs.append(store)
+        current().files.callback(current().raft_logs.remove, store)
 
     def write(store: LmdbStore, outputs: Any) -> None:
         if current().host.is_disk_full:
