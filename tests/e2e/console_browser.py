@@ -162,5 +162,8 @@ def tab(browser: Browser, url: str, token: str | None = None, **options: Any) ->
             )
         page = context.new_page()
         page.on("pageerror", lambda error: faults.append(error.stack or error.message))
+        with page.expect_event("pageerror"):
+            page.evaluate("reportError(new Error('planted'))")
+        assert "planted" in faults.pop()
         yield Console(page, url)
     assert faults == []

@@ -26,7 +26,7 @@ CONFIG: Mapping[str, object] = {
 SURE_GOSSIP = {"retransmit_mult": 10}
 """With the default of 4, about one message in 200 misses a member of a pool of five."""
 
-_LINE = re.compile(r"^\s*\S+ \[(WARN|ERROR|ERR)\]\s+(.*)$")
+_LINE = re.compile(r"^\s*\S+ \[(INFO|WARN|ERROR|ERR)\]\s+(.*)$")
 _NORMAL = (
     (re.compile(r"'"), '"'),
     (re.compile(r"rpc error making call: "), ""),
@@ -135,10 +135,18 @@ class LogMark:
         found: Counter[str] = Counter()
         for host in hosts:
             with world.agent(host).log.open("rb") as log:
+                assert any(_LINE.match(line.decode(errors="replace")) for line in log), (
+                    f"no line in the log of {host.label} has the expected format"
+                )
                 log.seek(self.sizes[host.label])
                 for line in log.read().decode(errors="replace").splitlines():
                     match = _LINE.match(line)
-                    if match and not _LOAD.search(line) and not _is_slowness(line):
+                    if (
+                        match
+                        and match[1] != "INFO"
+                        and not _LOAD.search(line)
+                        and not _is_slowness(line)
+                    ):
                         found[f"{match[1]} {normal(match[2])}"] += 1
         return found
 

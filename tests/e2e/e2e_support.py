@@ -260,7 +260,16 @@ def nothing_exchanged(world: World) -> None:
 
 
 def agents_in(directory: Path) -> list[str]:
-    """Processes whose command line names the directory."""
+    """Returns the processes whose command line names the directory, after finding a decoy."""
+    with subprocess.Popen(
+        ["sh", "-c", "echo; read -r _", directory], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as decoy:
+        decoy.stdout.readline()
+        assert any("read -r" in line for line in _command_lines(directory)), "/proc hides processes"
+    return _command_lines(directory)
+
+
+def _command_lines(directory: Path) -> list[str]:
     found = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:

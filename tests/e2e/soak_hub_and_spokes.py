@@ -82,9 +82,11 @@ class Star:
 
     def assert_only_the_hub_was_dialled(self) -> None:
         for node in self.nodes:
-            assert not re.findall(r"\[[1-9].* -A OUTPUT .*", node.run("iptables-save -c")), (
-                node.name
-            )
+            decoy = "OUTPUT -d 127.0.0.99 -j DROP"
+            node.run(f"iptables -A {decoy}; (echo >/dev/udp/127.0.0.99/9) || true")
+            counted = re.findall(r"\[[1-9].* -A OUTPUT (.*) -j", node.run("iptables-save -c"))
+            node.run(f"iptables -D {decoy}")
+            assert counted == ["-d 127.0.0.99/32"], node.name
 
 
 def _port(datacenter: str) -> int:

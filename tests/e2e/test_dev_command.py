@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from proconsul.testing import peers
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from tests.e2e.e2e_support import agents_in, settles
+from tests.support.planted_faults import demo_with_a_direct_dial
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]
@@ -47,12 +49,21 @@ def test_stays_up_publishes_http_and_stops_on_interrupt(tmp_path: Path) -> None:
         with urllib.request.urlopen(url, timeout=WAIT_TIMEOUT_S) as response:
             assert b"<title>proconsul</title>" in response.read()
         assert _namespaces_of(process.pid)
+        assert agents_in(tmp_path)
         process.send_signal(signal.SIGINT)
         rest = output.read()
         assert process.wait(WAIT_TIMEOUT_S) == 0, rest
     assert "no process, no namespace is left" in rest
     assert not _namespaces_of(process.pid)
     assert not agents_in(tmp_path)
+
+
+def test_the_demo_fails_if_a_server_dials_directly(tmp_path: Path) -> None:
+    peers.namespaces()
+    done = demo_with_a_direct_dial(tmp_path, "-netns")
+    assert done.returncode == 1
+    assert re.search("NOT PROVED.*not isolated", done.stdout), done.stdout
+    assert re.search(r"router of dc2: .*, [1-9]\d* to anything else", done.stdout)
 
 
 def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from types import FrameType
 
 from proconsul.cli.command import command
 from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.mesh.envoy.bootstrap import find_envoy
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.detour_proof import CUT, detour_steps
@@ -25,9 +26,10 @@ from proconsul.testing.datacenters.mesh_proof import mesh_steps
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.network import Network
 from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.proof import Step, steps
+from proconsul.testing.datacenters.proof import Step, isolated, steps
 from proconsul.testing.datacenters.spec import Host, Software, WorldError, world_spec
 from proconsul.testing.datacenters.world import World
+from proconsul.util.errors import ProconsulError
 
 STEP_TIMEOUT_S = 60.0
 
@@ -60,7 +62,7 @@ def run(parsed: Parsed) -> int:
         raise UsageError(f"unexpected arguments: {' '.join(parsed.args)}")
     try:
         return _Demo(parsed).run()
-    except WorldError as error:
+    except ProconsulError as error:
         raise CommandError(f"==> {error}") from None
 
 
@@ -101,7 +103,7 @@ class _Demo:
             agent_config={"ui": not consul},
         )
         directory = Path(str(self._flags["dir"])).resolve() if self._flags["dir"] else None
-        programs = Programs(consul=consul, envoy=str(self._flags["envoy-binary"]))
+        programs = Programs(consul=consul, envoy=find_envoy(str(self._flags["envoy-binary"])))
         with _signals_end_it():
             try:
                 world = World(spec, network, programs, directory, keep=bool(self._flags["keep"]))
@@ -131,6 +133,7 @@ class _Demo:
             self._done(f"{len(world.gateways())} Envoys started")
             for step in _all_steps(world):
                 self._prove(step)
+            isolated(world)  # It must also have held during the calls.
         except (WorldError, OSError) as error:
             self._fail(world, error)
             return 1

@@ -112,7 +112,7 @@ def running_world(
 def internal_faults(world: World) -> Iterator[str]:
     """Yields lines of the logs that only an error of the program itself can cause."""
     for process in world.processes():
-        if not process.log.exists():
+        if not process.running and not process.log.exists():
             continue
         for line in process.log.read_text(errors="replace").splitlines():
             if _FAULTS.search(line):

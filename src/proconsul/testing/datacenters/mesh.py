@@ -16,7 +16,7 @@ import itertools
 import json
 import sys
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from proconsul.testing.datacenters import application, waiting
@@ -68,10 +68,13 @@ class Instance:
     upstream_ports: Mapping[str, int]
     upstreams: Mapping[str, Api]
     """The sidecar's local listeners, by the name of their destination."""
+    _reached: set[str] = field(default_factory=set, init=False)
 
     def call(self, destination: str) -> str:
         """Calls an upstream on a new connection. Returns the ID of the instance. Raises OSError."""
-        return str(call(self.upstreams[destination])["name"])
+        instance = str(call(self.upstreams[destination])["name"])
+        self._reached.add(destination)
+        return instance
 
     def reaches(self, destination: str, instance: str, timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """Waits until the instance with this ID answers a call. Raises WorldError."""
@@ -83,12 +86,17 @@ class Instance:
         until(check, f"{self.id} reaches {instance}", timeout_s)
 
     def is_refused(self, destination: str, timeout_s: float = WAIT_TIMEOUT_S) -> OSError:
-        """Waits until a call fails, and returns its error. Raises WorldError."""
+        """Waits until a call fails, and returns its error. Raises WorldError.
+
+        A closed port counts only after a call has worked, since the sidecar may still be starting.
+        """
 
         def check() -> OSError:
             try:
                 answering = self.call(destination)
             except OSError as error:
+                if isinstance(error, ConnectionRefusedError) and destination not in self._reached:
+                    raise
                 return error
             raise Missing(f"{answering} answers")
 

@@ -134,6 +134,13 @@ def connect(name: str, address: tuple[str, int], timeout_s: float) -> socket.soc
     return made
 
 
+def send_syn(name: str, address: tuple[str, int]) -> None:
+    """Sends only the first packet of a TCP connection from within the namespace."""
+    with entered(name), socket.socket() as probe:
+        probe.setblocking(False)
+        probe.connect_ex(address)
+
+
 def _setns(descriptor: int) -> None:
     if _libc().setns(descriptor, _CLONE_NEWNET) != 0:
         number = ctypes.get_errno()

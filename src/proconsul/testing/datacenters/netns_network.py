@@ -18,8 +18,10 @@ from proconsul.testing.datacenters.publish import Publisher
 from proconsul.testing.datacenters.spec import (
     DATACENTERS_MAX,
     ENVOY_ADMIN_PORT,
+    GATEWAY_PORT,
     GRPC_PORT,
     HTTP_PORT,
+    RPC_PORT,
     DatacenterSpec,
     Host,
     HostRole,
@@ -29,10 +31,13 @@ from proconsul.testing.datacenters.spec import (
     WorldSpec,
     node_name,
 )
+from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.wan_emulator import WanEmulator
 
 _LAN_ROUTER = "10.10.0.1"
 _WAN_ROUTER = "198.51.100.254"
+_UNUSED_WAN = "198.51.100.253"
+_SELF_TEST_S = 10.0
 _LAN_FIRST = {HostRole.SERVER: 10, HostRole.GATEWAY: 20, HostRole.CLIENT: 30}
 _worlds = itertools.count(1)
 
@@ -98,6 +103,11 @@ class NetnsNetwork:
                 members, primary, self._router_wan(members[0].dc_number)
             )
             netns.run(netns.command(router, ["iptables-restore"]), rules)
+            if server := next((h for h in members if h.is_server and not h.routed), None):
+                self._test_router(router, server)
+        if not self._first_site:
+            netns.send_syn(self._routers[hosts[0].datacenter.name], (_UNUSED_WAN, RPC_PORT))
+            self._expect_and_reset(self.wan, netns_rules.NOT_GATEWAY)
 
     def add(self, host: Host) -> None:
         router = self._routers[host.datacenter.name]
@@ -330,6 +340,27 @@ class NetnsNetwork:
         netns.ip_batch([*addresses, "link set eth0 up", default], name)
         # This lets a host move: without it, deleting its first address would delete the others, too
         self._sysctl(name, "net.ipv4.conf.eth0.promote_secondaries=1")
+
+    def _test_router(self, router: str, server: Host) -> None:
+        """Sends one forbidden packet of each kind, because a counter that cannot rise proves nothing."""
+        for port in (RPC_PORT, GATEWAY_PORT):
+            netns.send_syn(self._name(server), (_UNUSED_WAN, port))
+        route = f"{server.lan} via {self._router_wan(server.dc_number)}"
+        netns.ip_batch([f"route add {route}"], self.wan)
+        netns.send_syn(self.wan, (server.lan, RPC_PORT))
+        self._expect_and_reset(
+            router, netns_rules.ELSEWHERE, netns_rules.TO_OTHER_GATEWAYS, netns_rules.INTO_SERVERS
+        )
+        netns.ip_batch([f"route del {route}"], self.wan)
+
+    def _expect_and_reset(self, namespace: str, *chains: str) -> None:
+        def have_counted() -> None:
+            counts = self._counts(namespace)
+            if blind := [chain for chain in chains if not counts.get(chain)]:
+                raise Missing(", ".join(blind))
+
+        until(have_counted, f"the counters of {namespace} see test packets", _SELF_TEST_S)
+        netns.run(netns.command(namespace, ["iptables", "-Z"]))
 
     def _nat(self, gateway: Host) -> None:
         router = self._routers[gateway.datacenter.name]
