@@ -3,26 +3,34 @@ BIN := .venv/bin
 PYTEST_JOBS ?= 2
 # Tests with whole agents wait more than they compute: more of them fit beside each other
 AGENT_JOBS ?= 3
-PEERS_PYTEST := $(BIN)/python -m pytest -q -p no:randomly
+PYTEST := $(BIN)/python -m pytest $(addprefix --feature=,$(FEATURE))
+PEERS_PYTEST := $(PYTEST) -q -p no:randomly
 BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
-NOT_QUICK := slow or peer or netns
-SLOW := ($(NOT_QUICK)) and not soak
+NOT_QUICK := slow or extended or peer or netns
+QUICK := not ($(NOT_QUICK) or soak)
+# The tests that `test-rest` and its parts run. `make ci` narrows this
+SCOPE := not soak
+SLOW := ($(NOT_QUICK)) and $(SCOPE)
 SIMULATIONS := tests/sim tests/property
 IN_PARALLEL := -j2 --output-sync=target
 MAKEFLAGS += --no-print-directory
 CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
+# Otherwise each process of pytest compiles all tests again
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: test-all test-rest test-slow lint-types lint-python lint-async coverage dist histories
+.PHONY: check ci test-all test-rest test-slow lint-types lint-python lint-async coverage dist histories
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
+	@echo "make check          linters, and quick tests for what changed since BASE, by default the upstream branch"
 	@echo "make test           linters, unit tests, simulations and one real federation; needs no root"
-	@echo "make test-all       also slow simulations, real Consul and other peers, and network namespaces; as root"
+	@echo "make ci             also real tests of each feature and peer, and the quorum's faults; as root"
+	@echo "make test-all       also all further cases. FEATURE=name selects from tests/features.toml"
 	@echo "make coverage       branch coverage of the tests and their agents, into build/coverage"
 	@echo "make dist           the wheel and the Debian packages, into dist"
-	@echo "make soak           longer proofs than CI has time for, over an hour"
+	@echo "make soak           longer proofs than CI has time for, over an hour. It takes FEATURE=name, too"
 	@echo "make interop-current CONSUL=path   all roles and a rolling migration beside that Consul"
 	@echo "make interop-kubernetes CHART=path CONSUL_K8S=path DATAPLANE=path KUBE_BIN=path   HashiCorp's Helm chart with our image"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
@@ -45,11 +53,22 @@ demo: setup
 	@scripts/get-network-tools
 	@$(BIN)/proconsul dev $(if $(ONCE),-once) $(ARGS)
 
+BASE ?= $(shell git merge-base HEAD '@{upstream}' 2>/dev/null || echo HEAD)
+check: setup
+	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
+	@changed=$$(git diff --name-only $(BASE) -- && git ls-files --others --exclude-standard) && \
+	tests=$$(printf %s "$$changed" | $(BIN)/python -m scripts.affected_tests) && \
+	if [ -z "$$tests" ]; then echo "check: nothing has changed since $(BASE), so no test ran"; \
+	else echo "check: $$tests" && $(MAKE) unit MARKS="$(QUICK)" ARGS="$$tests $(ARGS)"; fi
+
 # Needs neither root nor peers, and leaves nothing outside the checkout. The tests wait for about a quarter of
 # their time, which one more process fills
 test: setup
 	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
-	@$(MAKE) unit MARKS="not ($(NOT_QUICK) or soak)" PYTEST_JOBS=$$(($(PYTEST_JOBS) + 1))
+	@$(MAKE) unit MARKS="$(QUICK)" PYTEST_JOBS=$$(($(PYTEST_JOBS) + 1))
+
+ci: test
+	@$(MAKE) test-rest SCOPE="not soak and not extended"
 
 test-all: test
 	@$(MAKE) test-rest
@@ -69,12 +88,12 @@ test-slow:
 # EXPLORE=n derives others from n. Temporary files are not in the checkout, whose path may be too long for Unix sockets
 unit: setup
 	@TMPDIR=$$(mktemp -d) && export TMPDIR && trap 'rm -rf "$$TMPDIR"' EXIT && trap 'exit 130' INT TERM && \
-	PYTHONHASHSEED=$(or $(EXPLORE),1) $(BIN)/python -m pytest -n $(PYTEST_JOBS) --dist worksteal -q --timeout=300 \
+	PYTHONHASHSEED=$(or $(EXPLORE),1) $(PYTEST) -n $(PYTEST_JOBS) --dist worksteal -q --timeout=300 \
 	  --randomly-seed=$(or $(EXPLORE),1) $(if $(EXPLORE),--hypothesis-seed=$(EXPLORE)) --basetemp="$$TMPDIR/t" \
 	  -m "$(MARKS)" --ignore=tests/interop --ignore=tests/e2e --ignore=tests/current --ignore=tests/kubernetes $(ARGS)
 
 interop: setup peers
-	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not soak" tests/interop $(ARGS)
+	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "$(SCOPE)" tests/interop $(ARGS)
 
 # Beside the version of Consul that you run. The project does not ship one
 interop-current: setup peers
@@ -95,8 +114,8 @@ interop-kubernetes: setup peers
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers
-	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
-	$(PEERS_PYTEST) -p no:xdist -m "alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone and $(SCOPE)" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+	$(PEERS_PYTEST) -p no:xdist -m "alone and $(SCOPE)" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
 # tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
@@ -108,9 +127,9 @@ soak: setup peers
 	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist -m "not soak" $(patsubst %,tests/e2e/test_%.py,restarts blackhole detours \
 	  replaced_gateways gateways_change quorum_faults federation_migration mixed_deployments)
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
-	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py
+	PROCONSUL_SIM_MEMBERS=500 $(PYTEST) -p no:xdist -q tests/sim/test_gossip_sim.py
 	$(MAKE) unit EXPLORE=$(SEED)
-	$(MAKE) sim histories fuzz
+	$(MAKE) sim $(if $(filter federation recovery relays,$(or $(FEATURE),federation)),histories) fuzz
 
 # Measuring slows the agents down, so tests of timing may fail. The report is written all the same
 SUITES ?= unit interop e2e
@@ -125,7 +144,7 @@ coverage: setup
 # All decoders, for so many seconds, with random seeds, which a failure shows; FUZZ_SEED=n repeats one
 SECONDS ?= 300
 fuzz: setup
-	FUZZ_SECONDS=$(SECONDS) $(BIN)/python -m pytest -p no:xdist -q tests/property/test_fuzz_decoders.py $(ARGS)
+	FUZZ_SECONDS=$(SECONDS) $(PYTEST) -p no:xdist -q tests/property/test_fuzz_decoders.py $(ARGS)
 
 # The generated tests of whole subsystems, which `make test-all` runs with fixed seeds. Each runs for SECONDS
 explore: setup peers
@@ -139,7 +158,7 @@ RUNS ?= 5000
 SEED ?= $$(od -An -N3 -tu4 /dev/urandom | tr -d ' ')
 sim: setup
 	PROCONSUL_SIM_RUNS=$(RUNS) PROCONSUL_SIM_SEED=$(SEED) \
-	  $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
+	  $(PYTEST) -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
 
 # A third as many follow with relays, whose seeds begin at 100000000
 HISTORIES ?= 300
@@ -191,7 +210,7 @@ references: setup
 	$(BIN)/python -m scripts.references
 
 screenshots: setup peers
-	$(BIN)/python -m pytest -q tests/e2e/soak_traffic.py
+	$(PYTEST) -q tests/e2e/soak_traffic.py
 	$(BIN)/python -m tests.e2e.console_screenshots
 
 bench: setup peers

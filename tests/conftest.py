@@ -29,6 +29,7 @@ pytest_plugins = (
     "proconsul.testing.worlds",
     "proconsul.testing.required",
     "tests.support.event_loops",
+    "tests.support.features",
 )
 
 # Agents that tests start would compile half a second's worth of modules each time.

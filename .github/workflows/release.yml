@@ -12,6 +12,12 @@ jobs:
   test:
     uses: ./.github/workflows/test.yml
 
+  test-all:
+    uses: ./.github/workflows/as-root.yml
+    with:
+      command: make test-all
+      minutes: 120
+
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
@@ -40,7 +46,7 @@ jobs:
           if-no-files-found: error
 
   draft:
-    needs: [test, build]
+    needs: [test, test-all, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

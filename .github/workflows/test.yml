@@ -28,23 +28,11 @@ jobs:
           cache-dependency-path: requirements.lock
       - run: PYTHON=python make test
 
-  test-all:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    # The peers come from Debian. Namespaces need privileges, and overlays need a /tmp that is no overlay.
-    container:
-      image: debian:12
-      options: --privileged --init --shm-size=1g --volume /tmp
-    steps:
-      - run: apt-get update && apt-get install -y bzip2 curl gcc git make procps python3-dev python3-venv
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-          fetch-depth: 0 # one test runs an earlier commit
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - run: git config --global --add safe.directory "$PWD" && .ci/run
+  ci:
+    uses: ./.github/workflows/as-root.yml
+    with:
+      command: .ci/run
+      minutes: 45
 
   compose:
     runs-on: ubuntu-24.04

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import pytest
 
 from proconsul.testing import peers
-from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters import netns, netns_network, netns_rules, proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import world_spec
+from proconsul.testing.datacenters.spec import WorldError, world_spec
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
@@ -54,11 +54,23 @@ def test_the_counters_notice_a_direct_attempt() -> None:
     peers.namespaces()
     with World(world_spec(2), NetnsNetwork(), Programs(envoy=peers.envoy())) as world:
         world.build()
+        assert world.network.wan in netns.own()
         assert world.network.evidence().isolated
         here, there = world.servers("dc1")[0], world.servers("dc2")[0]
         with pytest.raises(OSError, match="timed out"):
             world.network.connect(here, (there.wan, 8300), 0.3)
         assert not world.network.evidence().isolated
+
+
+def test_a_network_whose_counters_are_blind_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    peers.namespaces()
+    monkeypatch.setattr(netns_rules, "server_rules", lambda _: [])
+    monkeypatch.setattr(netns_network, "_SELF_TEST_S", 0)
+    with (
+        World(world_spec(2), NetnsNetwork()) as world,
+        pytest.raises(WorldError, match="see test packets"),
+    ):
+        world.build()
 
 
 def test_secondary_servers_reach_the_primarys_gateways(world: World) -> None:

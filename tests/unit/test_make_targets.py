@@ -12,10 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from scripts.affected_tests import affected_tests
+from tests.support.features import FEATURES, features_of
+
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/*/**/test_*.py")}
 WITH_PEERS = {"interop", "e2e"}
-MARKS = ("slow", "peer", "netns", "alone", "soak")
+MARKS = ("slow", "peer", "netns", "alone", "extended", "soak")
 
 
 @functools.cache
@@ -42,15 +45,16 @@ def runs(goal: str, folder: str, marks: set[str]) -> int:
 def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
     for chosen in itertools.product((False, True), repeat=len(MARKS)):
         marks = set(itertools.compress(MARKS, chosen))
-        in_ci = runs("test", folder, marks) + runs("--assume-old=test test-all", folder, marks)
-        assert in_ci == runs("test-all", folder, marks), marks
+        in_ci = runs("test", folder, marks) + runs("--assume-old=test ci", folder, marks)
+        in_all = runs("test-all", folder, marks)
+        assert in_ci == (0 if "extended" in marks else in_all), marks
         if "soak" in marks and folder in WITH_PEERS:
-            assert (in_ci, runs("soak", folder, marks)) == (0, 1), marks
+            assert (in_all, runs("soak", folder, marks)) == (0, 1), marks
         elif "soak" in marks:
-            assert in_ci == 0, marks
+            assert in_all == 0, marks
             assert runs("soak", folder, marks), marks
         else:
-            assert in_ci == 1, marks
+            assert in_all == 1, marks
 
 
 @pytest.mark.parametrize("folder", ["current", "kubernetes"])
@@ -62,6 +66,33 @@ def test_make_test_has_a_federation_and_needs_neither_peers_nor_root() -> None:
     assert runs("test", "smoke", set()) == 1
     assert not any(runs("test", folder, set()) for folder in WITH_PEERS)
     assert not any(runs("test", folder, {mark}) for folder in FOLDERS for mark in ("peer", "netns"))
+
+
+def test_every_file_has_a_feature_and_every_part_of_a_feature_has_a_file() -> None:
+    files = [*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("tests/*/soak_*.py")]
+    paths = [str(path.relative_to(ROOT)) for path in files]
+    assert [path for path in paths if not features_of(path)] == [], "see tests/features.toml"
+    parts = itertools.chain.from_iterable(FEATURES.values())
+    assert [part for part in parts if not any(part in path for path in paths)] == []
+
+
+@pytest.mark.parametrize("goal", ["test-all", "soak"])
+def test_a_feature_applies_to_every_run_of_pytest(goal: str) -> None:
+    calls = pytest_calls(f"{goal} FEATURE=dns")
+    assert {"--feature=dns" in arguments for arguments in calls} == {True}
+
+
+def test_make_check_finds_tests_by_import_by_name_and_by_the_files_that_they_read() -> None:
+    expected = {
+        "src/proconsul/raft/journal.py": "tests/unit/raft/test_journal.py",
+        "src/proconsul/mesh/dataplane/calls.py": "tests/smoke/test_dataplane.py",
+        "tests/unit/util/test_address.py": "tests/unit/util/test_address.py",
+        "docs/architecture.md": "tests/unit/docs",
+    }
+    chosen = affected_tests([*expected, "tests/unit/test_deleted.py"])
+    assert set(expected.values()) <= set(chosen)
+    assert all((ROOT / path).exists() for path in chosen)
+    assert len(chosen) < 30
 
 
 def test_every_file_with_tests_has_a_name_that_is_collected() -> None:

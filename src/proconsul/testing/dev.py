@@ -176,7 +176,10 @@ class _Demo:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         with contextlib.suppress(KeyboardInterrupt):
             self._say("ending the world ...")
+        processes = world.processes()
         world.stop()
+        if left := [process.name for process in processes if process.running] + netns.own():
+            raise WorldError(f"could not remove {', '.join(left)}: the next run tries again")
         where = f"; files are kept in {world.directory}" if world.keeps_files else ""
         self._say(f"ended: no process, no namespace is left{where}")
 

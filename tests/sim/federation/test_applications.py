@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    starts_from,
-)
+from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService

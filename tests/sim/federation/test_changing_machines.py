@@ -9,9 +9,7 @@ from itertools import pairwise
 import pytest
 
 from proconsul.cli.setup import credentials
-from tests.sim.federation.layouts import (
-    starts_from,
-)
+from tests.sim.federation.layouts import one_server, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
@@ -55,6 +53,20 @@ def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: F
         assert (
             ("app.dc2" in t1.run("members -wan")) == (app.data / "raft").exists() == app.is_server
         )
+
+
+@starts_from(one_server)
+def test_the_only_server_keeps_its_data_when_it_gains_and_loses_a_role(
+    federation: Federation,
+) -> None:
+    """No other server could give the data back."""
+    s1 = federation["s1"]
+    s1.put("/v1/kv/kept", b"7")
+    for roles in (BOTH, S):
+        result = s1.change_roles(roles, token=federation.token)
+        assert result, result.output
+        assert federation.until(lambda: s1.get("/v1/kv/kept?raw")) == 7
+        federation.until(s1.is_ready)
 
 
 def test_a_machine_cannot_give_itself_a_role(

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    client_in_secondary,
-    starts_from,
-)
+from tests.sim.federation.layouts import client_in_secondary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 

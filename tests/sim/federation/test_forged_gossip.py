@@ -10,10 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    only_primary,
-    starts_from,
-)
+from tests.sim.federation.layouts import only_primary, starts_from
 from tests.support.forged_gossip import RELAY_PORTS, Forger, relay
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine

@@ -11,11 +11,7 @@ import pytest
 from proconsul.domain.federation.remedies import GONE
 from proconsul.domain.federation.states import InspectRequest
 from proconsul.rpc import methods
-from tests.sim.federation.layouts import (
-    client_in_secondary,
-    only_primary,
-    starts_from,
-)
+from tests.sim.federation.layouts import client_in_secondary, only_primary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service

@@ -33,10 +33,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.util.errors import ProconsulError
-from tests.sim.federation.layouts import (
-    starts_from,
-    two_datacenters,
-)
+from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.thief import Thief

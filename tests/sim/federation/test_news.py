@@ -19,11 +19,7 @@ from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.state.portability import examine
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
-from tests.sim.federation.layouts import (
-    server_and_client,
-    starts_from,
-    three_servers,
-)
+from tests.sim.federation.layouts import server_and_client, starts_from, three_servers
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service

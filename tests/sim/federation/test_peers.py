@@ -15,11 +15,7 @@ from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
-from tests.sim.federation.layouts import (
-    only_primary,
-    starts_from,
-    two_datacenters,
-)
+from tests.sim.federation.layouts import only_primary, starts_from, two_datacenters
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 

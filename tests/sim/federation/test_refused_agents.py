@@ -6,10 +6,7 @@ from unittest import mock
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    server_and_client,
-    starts_from,
-)
+from tests.sim.federation.layouts import server_and_client, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 

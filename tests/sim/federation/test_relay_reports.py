@@ -9,10 +9,7 @@ from unittest import mock
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    only_primary,
-    starts_from,
-)
+from tests.sim.federation.layouts import only_primary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service

@@ -6,9 +6,7 @@ import re
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    starts_from,
-)
+from tests.sim.federation.layouts import starts_from
 from tests.support.histories.routes import Setting
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.federation.layouts import (
-    starts_from,
-    two_datacenters,
-)
+from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.simulation.federation import Federation
 
 pytestmark = pytest.mark.slow

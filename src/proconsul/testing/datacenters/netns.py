@@ -78,6 +78,11 @@ def remove(name: str) -> None:
     shutil.rmtree(_ETC / name, ignore_errors=True)
 
 
+def own() -> list[str]:
+    """Returns the names of the namespaces that the worlds of this process have."""
+    return sorted(entry.name for entry in _RUN.glob(f"pc{os.getpid()}-*"))
+
+
 def remove_stale() -> list[str]:
     """Removes the namespaces of worlds whose process is gone. Returns their names."""
     stale = []

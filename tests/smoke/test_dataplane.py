@@ -58,6 +58,15 @@ def test_methods_respond_as_consul_was_recorded_to(site: Site) -> None:
     assert d.transcript(site) == json.loads(d.RECORDING.read_text())
 
 
+@pytest.mark.parametrize("method", [d.FEATURES, d.SERVERS, d.ROOTS])
+@pytest.mark.parametrize("token", ["", "anonymous", "00000000-0000-0000-0000-000000000002", "deny"])
+def test_a_token_that_everybody_knows_authenticates_nobody(
+    site: Site, method: str, token: str
+) -> None:
+    assert isinstance(site.call(method, {}, site.put("acl/token", {})["SecretID"]), bytes)
+    assert site.call(method, {}, token) == "UNAUTHENTICATED"
+
+
 def test_logins_and_denials_are_audited_without_secrets(site: Site) -> None:
     assert site.call(d.FEATURES, {}) == "UNAUTHENTICATED"
     token = site.login("audited")

@@ -1,0 +1,42 @@
+name: Tests with peers and namespaces
+
+on:
+  workflow_call:
+    inputs:
+      command:
+        type: string
+        required: true
+      feature:
+        type: string
+        default: ""
+      minutes:
+        type: number
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.minutes }}
+    # The peers come from Debian. Namespaces need privileges, and overlays need a /tmp that is no overlay.
+    container:
+      image: debian:12
+      options: --privileged --init --shm-size=1g --volume /tmp
+    steps:
+      - run: apt-get update && apt-get install -y bzip2 curl gcc git make procps python3-dev python3-venv
+      - if: contains(inputs.command, 'soak')
+        run: apt-get install -y default-jdk-headless golang-go maven
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # one test runs an earlier commit
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$PWD" && sh -c "$COMMAND"
+        env:
+          COMMAND: ${{ inputs.command }}
+          FEATURE: ${{ inputs.feature }}
+          PROCONSUL_REQUIRE_PEERS: "1"
