@@ -10,7 +10,6 @@ from __future__ import annotations
 import http.client
 import json
 import re
-import socket
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -325,8 +324,7 @@ def test_the_self_descriptions_of_the_agents_differ(sides: tuple[Side, Side]) ->
 
     def measured(side: Side) -> set[str]:
         rows = reported(side, "metrics")
-        names = (row["Name"] for kind in ("Gauges", "Samples") for row in rows[kind])
-        return {name.replace(f".{socket.gethostname()}.", ".", 1) for name in names}
+        return {row["Name"] for kind in ("Gauges", "Samples") for row in rows[kind]}
 
     hosts = [reported(side, "host") for side in sides]
     assert {"total", "available"} <= set(hosts[0]["Memory"]) < set(hosts[1]["Memory"])

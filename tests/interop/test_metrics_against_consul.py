@@ -16,7 +16,7 @@ pytestmark = needs_consul
 GAUGE = "raft_applied_index"
 COUNTER = "raft_apply"
 SETTINGS: dict[str, dict[str, Any]] = {
-    "nothing collects them": {"disable_hostname": True},  # before 1.18, Consul implied this
+    "nothing collects them": {},
     "statsd": {"statsd_address": "127.0.0.1:9"},
     "prometheus": {"prometheus_retention_time": "1m"},
     "no host": {"prometheus_retention_time": "1m", "disable_hostname": True},

@@ -99,7 +99,9 @@ class _Process:
 
     def __init__(self, config: AgentConfig) -> None:
         self._config = config
-        self._metrics = Metrics(time.time, threading.RLock())
+        self._metrics = Metrics(
+            time.time, threading.RLock(), config.telemetry.prometheus_retention_time_s
+        )
         self._metrics.names = metric_names(config.telemetry)
         declare_key_metrics(self._metrics, is_server=config.server)
         self._tokens = AgentTokens(build.tokens_directory(config))

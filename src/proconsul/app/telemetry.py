@@ -51,17 +51,18 @@ def declare_key_metrics(metrics: Metrics, *, is_server: bool) -> None:
 
 
 def metric_names(telemetry: Telemetry) -> MetricNames:
-    """The names of this agent's metrics."""
+    """Returns the names of this agent's metrics. Gauges have the host's name only if they are exported."""
+    is_exported = telemetry.prometheus_retention_time_s > 0 or _has_receivers(telemetry)
     return MetricNames(
         prefix=telemetry.metrics_prefix,
-        host="" if telemetry.disable_hostname else socket.gethostname(),
+        host=socket.gethostname() if is_exported and not telemetry.disable_hostname else "",
         allows=lambda name: _allows(telemetry, name),
     )
 
 
 def pushes(telemetry: Telemetry, metrics: Metrics) -> dict[str, MetricsPush]:
     """The configured senders, by setting."""
-    if not any(getattr(telemetry, setting) for setting in _RECEIVERS):
+    if not _has_receivers(telemetry):
         return {}
     from proconsul.telemetry.metrics_push import (
         MetricsPush,
@@ -78,6 +79,10 @@ def pushes(telemetry: Telemetry, metrics: Metrics) -> dict[str, MetricsPush]:
         "statsite_address": MetricsPush(metrics, telemetry.statsite_address, style, stream=True),
     }
     return {setting: push for setting, push in given.items() if getattr(telemetry, setting)}
+
+
+def _has_receivers(telemetry: Telemetry) -> bool:
+    return any(getattr(telemetry, setting) for setting in _RECEIVERS)
 
 
 def _allows(telemetry: Telemetry, name: str) -> bool:

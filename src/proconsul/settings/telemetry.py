@@ -19,7 +19,7 @@ class Telemetry(SettingGroup, frozen=True):
     block = Block("telemetry.{}", debug="Telemetry.{}")
 
     prometheus_retention_time_s: float = 0.0
-    """Any positive value turns on `/v1/agent/metrics?format=prometheus`."""
+    """Turns on `/v1/agent/metrics?format=prometheus`. Idle series with labels expire after this time."""
     disable_hostname: bool = False
     """Leaves the host name out of the names of gauges. Set it with Prometheus."""
     enable_host_metrics: Annotated[bool, Setting(debug="")] = False

@@ -83,11 +83,13 @@ class Aggregate:
 class Series:
     """The values of one metric in one interval. They are added up in batches, which costs less for each."""
 
-    __slots__ = ("_aggregate", "pending")
+    __slots__ = ("_aggregate", "pending", "updated_at")
 
     def __init__(self, aggregate: Aggregate) -> None:
         self._aggregate = aggregate
         self.pending: list[float] = []
+        self.updated_at = math.inf
+        """The time of the newest value, in seconds since the Unix epoch. It is infinite before the first."""
 
     def aggregate(self) -> Aggregate:
         """Returns the aggregate of all values so far."""
@@ -114,14 +116,20 @@ class Metrics:
 
     `lock` is held while an interval ends or a series begins. Threads that share an instance need a
     reentrant lock, because Python may collect garbage at any time, and that is counted here, too.
+
+    A counter or summary with labels is forgotten after `retention_s` without a value, because labels name
+    things that come and go, such as services. The others stay, so that alerts notice rare events. Gauges
+    stay too, because many are set only when they change.
     """
 
     def __init__(
         self,
         wall: Callable[[], float] = lambda: 0.0,
         lock: AbstractContextManager[object] | None = None,
+        retention_s: float = math.inf,
     ) -> None:
         self._wall = wall
+        self._retention_s = retention_s
         self._lock = lock if lock is not None else nullcontext()
         start = self._align(wall())
         self._current = Interval(start)
@@ -141,8 +149,10 @@ class Metrics:
         # The usual case is written out here and in `sample`, because each write records seven values.
         key, interval = (name, labels) if labels else name, self._current
         series = interval.counters.get(key)
-        if series is None or not interval.start <= self._wall() < self._ends:
+        now = self._wall()
+        if series is None or not interval.start <= now < self._ends:
             series = self._counter(key)
+        series.updated_at = now
         series.pending.append(value)
         if len(series.pending) >= PENDING_MAX:
             series.aggregate()
@@ -153,8 +163,10 @@ class Metrics:
             recorded.timers.append((self.sample, name, labels))
         key, interval = (name, labels) if labels else name, self._current
         series = interval.samples.get(key)
-        if series is None or not interval.start <= self._wall() < self._ends:
+        now = self._wall()
+        if series is None or not interval.start <= now < self._ends:
             series = self._timer(key)
+        series.updated_at = now
         series.pending.append(value)
         if len(series.pending) >= PENDING_MAX:
             series.aggregate()
@@ -230,8 +242,18 @@ class Metrics:
 
         newest = self._newest
         gauges = self._render(newest.gauges, partial(lines, "gauge"), is_gauge=True)
-        counters = self._render(newest.counters, partial(lines, "counter"))
-        return "".join(gauges + counters + self._render(newest.samples, partial(lines, "summary")))
+        counters = self._render(self._retained(newest.counters), partial(lines, "counter"))
+        summaries = self._render(self._retained(newest.samples), partial(lines, "summary"))
+        return "".join(gauges + counters + summaries)
+
+    def _retained(self, newest: dict[_Key, Series]) -> dict[_Key, Series]:
+        """Returns the series that have not expired."""
+        oldest = self._wall() - self._retention_s
+        return {
+            key: series
+            for key, series in newest.copy().items()
+            if series.updated_at >= oldest or isinstance(key, str)
+        }
 
     def _render(
         self,
@@ -293,6 +315,9 @@ class Metrics:
                 done, self._current = self._current, fresh
                 self._ends = fresh.start + INTERVAL_S
                 self._finished.append(done)
+                for newest in (self._newest.counters, self._newest.samples):
+                    for key in set(newest).difference(self._retained(newest)):
+                        newest.pop(key, None)
             return self._current
 
     @staticmethod

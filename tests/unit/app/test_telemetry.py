@@ -26,10 +26,11 @@ def _counted() -> Metrics:
     return metrics
 
 
-def test_gauges_have_the_host_name_even_if_nothing_collects_them() -> None:
-    """Consul #20312"""
-    assert telemetry.metric_names(Telemetry()).host == socket.gethostname()
-    assert not telemetry.metric_names(Telemetry(disable_hostname=True)).host
+def test_gauges_have_the_host_name_only_if_they_are_exported() -> None:
+    assert not telemetry.metric_names(Telemetry()).host
+    for sink in ({"prometheus_retention_time_s": 60}, {"statsd_address": "127.0.0.1:9"}):
+        assert telemetry.metric_names(Telemetry(**sink)).host == socket.gethostname()
+        assert not telemetry.metric_names(Telemetry(**sink, disable_hostname=True)).host
 
 
 async def _received(setting: str, **more: object) -> list[str]:

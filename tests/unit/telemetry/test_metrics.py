@@ -108,3 +108,34 @@ def test_some_metrics_have_a_second_name(name: str, alias: str) -> None:
         f"consul.{name}",
         f"consul.{alias}",
     }
+
+
+@pytest.mark.parametrize("retention_s", [2, 60])
+@pytest.mark.parametrize("kind", ["incr", "sample"])
+def test_only_idle_series_with_labels_expire(kind: str, retention_s: int) -> None:
+    now = [100.0]
+    registry = Metrics(lambda: now[0], retention_s=retention_s)
+    record = getattr(registry, kind)
+    record("consul.query", 1, (("service", "gone"),))
+    record("consul.query", 1, (("service", "busy"),))
+    record("consul.rare", 1)
+    registry.gauge("consul.streams", 7, (("version", "v3"),))
+    now[0] += retention_s
+    record("consul.query", 1, (("service", "busy"),))
+    assert "gone" in registry.prometheus()
+    now[0] += 1
+    shown = registry.prometheus()
+    assert "gone" not in shown
+    assert all(kept in shown for kept in ('"busy"} 2', "consul_rare", '"v3"} 7'))
+
+
+def test_expired_series_free_their_capacity_without_a_scrape(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "SERIES_MAX", 3)
+    now = [100.0]
+    registry = Metrics(lambda: now[0], retention_s=60)
+    for number in range(10):
+        now[0] += 61
+        registry.incr("consul.query", 1, (("service", f"job-{number}"),))
+    assert "job-9" in registry.prometheus()

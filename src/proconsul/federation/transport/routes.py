@@ -111,6 +111,8 @@ class RouteMonitor:
         self._dropped = {
             name for name, at in before.keys() - self._hops.keys() if before[name, at] != name
         }
+        self._detours = {name: self._detours[name] for name in names & self._detours.keys()}
+        context.metrics.forget_gauges(("consul.federation.detour",), with_labels=True)
         self._report(topology)
 
     async def _end_bypass(self, name: str) -> None:
