@@ -145,9 +145,7 @@ def check_grpc(
     """
     addresses, tls = config.addresses, config.tls_grpc
     is_plain = any(not isinstance(address, str) for address in addresses.grpc)
-    had_tls = tls.verify_incoming or merged.get(
-        "tls.grpc.cert_file", merged.get("tls.defaults.cert_file")
-    )
+    had_tls = merged.get("tls.grpc.cert_file", merged.get("tls.defaults.cert_file"))
     is_automatic = config.auto_encrypt.tls and merged.get("tls.grpc.use_auto_cert")
     refuse(
         is_plain and bool(had_tls or is_automatic) and not config.grpc_tls_is_explicit, "ports.grpc",

@@ -374,6 +374,18 @@ def test_grpc_ports_are_todays_and_never_expose_keys_silently(
     assert [warning in line for line in warnings if "grpc" in line] == [True] * bool(warning)
 
 
+@pytest.mark.parametrize("section", ["defaults", "grpc"])
+def test_a_client_of_auto_encrypt_that_verifies_callers_keeps_its_plaintext_grpc_port(
+    files: dict[str, str], section: str
+) -> None:
+    config, warnings = agent(
+        f'ca_file = "{files["ca"]}" tls {{ {section} {{ verify_incoming = true }} }}'
+        " auto_encrypt { tls = true } ports { grpc = 8502 }"
+    )
+    assert (config.ports.grpc, config.ports.grpc_tls) == (8502, -1)
+    assert "verifies no certificates" in str(warnings)
+
+
 def test_a_certificate_for_grpc_with_only_a_plaintext_port_is_refused(
     files: dict[str, str],
 ) -> None:
