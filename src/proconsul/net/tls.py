@@ -11,11 +11,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import cast
 
 from proconsul.domain.federation.server_names import URI_PREFIX
 from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
+from proconsul.net.host_names import name_matches
 from proconsul.net.stream import PeerInfo, PushStream, Receiver, Refusal, admit_all
 from proconsul.net.tls_config import filter_of, requested_name, withdrawal_of
 from proconsul.net.tls_errors import (
@@ -100,18 +101,6 @@ async def _close_after_failure(tls: TlsStream) -> None:
         tls.abort()
     else:
         await tls.aclose()  # not `abort`, so that the peer gets the alert with the reason
-
-
-def name_matches(needed: str, offered: Sequence[str]) -> bool:
-    """Returns True if `needed` is one of the DNS names. `*` matches exactly the first label."""
-    needed = needed.lower().rstrip(".")
-    _, _, parent = needed.partition(".")
-    wildcard = f"*.{parent}"
-    for name in offered:
-        candidate = name.lower().rstrip(".")
-        if candidate == needed or (parent and candidate == wildcard):
-            return True
-    return False
 
 
 class TlsStream:

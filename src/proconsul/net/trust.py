@@ -22,6 +22,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from proconsul.net.host_names import require_matching_name
 from proconsul.runtime.memory_file import memory_file
 from proconsul.util.errors import ConfigError
 
@@ -50,8 +51,9 @@ def client_context(
 ) -> ssl.SSLContext:
     """Returns a context for dialling that trusts these PEM bundles, or the system's for None."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.hostname_checks_common_name = False
-    context.check_hostname = verify and check_name
+    context.check_hostname = False
+    if verify and check_name:
+        require_matching_name(context)
     context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
     if verify:
         _trust(context, system_authorities() if authorities is None else authorities)

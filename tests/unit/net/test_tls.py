@@ -12,7 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.net import tls_config
-from proconsul.net.tls import TlsStream, client_handshake, name_matches, server_handshake
+from proconsul.net.host_names import name_matches
+from proconsul.net.tls import TlsStream, client_handshake, server_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.net.tls_errors import (
     TlsAlpnError,
