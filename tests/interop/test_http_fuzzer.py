@@ -99,7 +99,6 @@ def _compare(request: RawRequest, pair: Pair) -> str:
         return "malformed for both"
     path, _, query = request.target.partition(b"?")
     refusals = {
-        "not UTF-8": b"%FF" in path and status == 400,
         "too large without a length": len(request.body) > 512 << 10 and status == 413,
         "space in a path of HTTP/2": b" " in path and status == 400,
         "semicolon, as since Go 1.17": b";" in query and pair["real"].command == THEIRS,
@@ -110,7 +109,7 @@ def _compare(request: RawRequest, pair: Pair) -> str:
         return next(rule for rule, applies in refusals.items() if applies)
     if real[0] == 301 and re.search(rb"/kv/.*(//|\.\.)", path) and state[0].count(UNCHANGED[0][0]):
         return "// or .. in a key"
-    if request.method == b"DELETE" and re.search(rb"%(0.|FF|C2)", path) and state == UNCHANGED:
+    if request.method == b"DELETE" and re.search(rb"%(0.|C2)", path) and state == UNCHANGED:
         return "deletion of an unprintable name"
     raise AssertionError(f"ours {status} {state!r:.150}, real {real!r:.150}")
 

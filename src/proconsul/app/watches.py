@@ -175,7 +175,8 @@ class Watches:
     async def _fetch(self, watch: WatchPlan, query: dict[str, Any]) -> Response:
         if watch.datacenter:
             query["dc"] = watch.datacenter
-        target = quote(watch.path, safe="/-_.~") + "?" + urlencode(query, doseq=True)
+        path = quote(watch.path, safe="/-_.~", errors="surrogateescape")
+        target = path + "?" + urlencode(query, doseq=True, errors="surrogateescape")
         request = Request("GET", target.encode(), ("127.0.0.1", 0))
         if watch.token:
             request.headers[b"x-consul-token"] = watch.token.encode()

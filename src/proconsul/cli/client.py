@@ -331,12 +331,13 @@ class Client:
 
     @staticmethod
     def _target(path: str, query: dict[str, Any]) -> str:
-        target = quote(path, safe="/-_.~!$&'()*+,;=:@")
+        target = quote(path, safe="/-_.~!$&'()*+,;=:@", errors="surrogateescape")
         # Unescaped, a name like ".." would lead to another endpoint.
         target = re.sub(r"/\.(?=\.?(/|$))", "/%2E", target)
         # Only if escaped, these remain part of a name or key. Otherwise agents remove them from the path.
         target = target.replace("//", "/%2F").replace("/.", "/%2E")
-        return target + "?" + urlencode(sorted(query.items()), doseq=True) if query else target
+        encoded = urlencode(sorted(query.items()), doseq=True, errors="surrogateescape")
+        return f"{target}?{encoded}" if query else target
 
     def _url(self, target: str) -> str:
         scheme = "http" if self.settings.scheme == "unix" else self.settings.scheme

@@ -371,11 +371,10 @@ class HttpApi:
     def _path(self, request: Request) -> tuple[str, bytes]:
         raw, query = split_target(request.target)
         path = decode_path(raw)
-        if not path.isprintable() and not (
+        if not _is_printable(path) and not (
             self.config.disable_http_unprintable_char_filter or _removes(request.method, path)
         ):
-            is_utf8 = path.encode(errors="ignore").decode() == path
-            raise HttpError(400, "" if is_utf8 else "The path is not valid UTF-8")
+            raise HttpError(400)
         return path, query
 
     def _outside(self, path: str, query: bytes, request: Request) -> Response:
@@ -493,6 +492,11 @@ def _timer_labels(method: str, pattern: str) -> Labels:
     """Unusual methods share a label, so that clients cannot add series."""
     is_usual = method in _READS or method in ("PUT", "POST", "DELETE", "PATCH")
     return ("method", method if is_usual else "OTHER"), ("path", pattern[1:].replace("/", "_"))
+
+
+def _is_printable(path: str) -> bool:
+    """Bytes that are not UTF-8 count as printable, because Go reads them as U+FFFD."""
+    return path.isprintable() or path.encode(errors="replace").decode().isprintable()
 
 
 def _removes(method: str, path: str) -> bool:

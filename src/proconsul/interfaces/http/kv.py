@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import quote_plus, unquote
+from urllib.parse import unquote, urlencode
 
 import msgspec
 
@@ -196,9 +196,5 @@ def _is_misleading(key: str) -> bool:
 
 def _refuse_conflicting(req: ApiRequest, *names: str) -> None:
     if sum(1 for name in names if req.has(name)) > 1:
-        shown = "&".join(
-            f"{quote_plus(key)}={quote_plus(value)}"
-            for key in sorted(req.params)
-            for value in req.params[key]
-        )
+        shown = urlencode(sorted(req.params.items()), doseq=True, errors="surrogateescape")
         raise bad_request("Conflicting flags: " + shown)

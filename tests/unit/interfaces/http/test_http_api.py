@@ -402,8 +402,10 @@ def test_write_access_and_blocked_endpoints() -> None:
 
 
 def test_keys_that_are_not_utf8_do_not_break_json() -> None:
-    api, _ = make(disable_http_unprintable_char_filter=True)
+    api, _ = make()
+    assert put(api, "/v1/kv/%ff%0a", b"x").status == 400
     assert put(api, "/v1/kv/%ff", b"x").status == 200
+    assert get(api, "/v1/kv/%fe").status == 404
     response = get(api, "/v1/kv/%ff")
     assert response.status == 200
     assert json.loads(response.body)[0]["Key"] == "\ufffd"
