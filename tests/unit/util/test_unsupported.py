@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -9,7 +10,10 @@ import pytest
 from proconsul.config.decode import decode
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import SERVICE
+from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.requirements import requirements
+from proconsul.wire.msgpack import unpack_text
 from tests.support.http_requests import get, make, put
 
 DEFAULT = {"Namespace": "default", "partition": "default"}
@@ -44,6 +48,12 @@ def test_the_default_namespace_and_partition_are_dropped_at_any_depth() -> None:
             {"Kind": "proxy-defaults", "EnvoyExtensions": [{"Name": "a"}]},
             "envoy extensions",
         ),
+        ("config", {"Kind": "service-splitter", "Splits": [{"Partition": "a"}]}, "partitions"),
+        (
+            "agent/service/register",
+            {"Proxy": {"Upstreams": [{"DestinationPartition": "a"}]}},
+            "partitions",
+        ),
         ("config", {"Kind": "http-route"}, "api gateway"),
     ],
 )
@@ -64,3 +74,23 @@ def test_a_request_for_a_missing_feature_names_it(path: str, body: Any, feature:
 def test_a_file_that_needs_a_missing_feature_names_it(proxy: dict[str, Any], error: str) -> None:
     with pytest.raises(SettingError, match=error):
         decode({"proxy": proxy}, SERVICE, "web.hcl")
+
+
+def test_routes_and_splits_keep_the_default_partition_beside_any_server() -> None:
+    names = {"Namespace": "default", "Partition": "default"}
+    router = from_map({"Kind": "service-router", "Routes": [{"Destination": names}]}).normalize()
+    splitter = from_map({"Kind": "service-splitter", "Splits": [names]}).normalize()
+    assert names.items() <= unpack_text(encode(router))["Routes"][0]["Destination"].items()
+    assert names.items() <= unpack_text(encode(splitter))["Splits"][0].items()
+    assert requirements([router, splitter]) == []
+
+
+def test_an_upstream_keeps_the_default_partition() -> None:
+    api, _ = make()
+    names = {"DestinationNamespace": "default", "DestinationPartition": "default"}
+    upstream = {"DestinationName": "db", "LocalBindPort": 1, **names}
+    proxy = {"DestinationServiceName": "web", "Upstreams": [upstream]}
+    body = {"Kind": "connect-proxy", "Name": "p", "Port": 2, "Proxy": proxy}
+    assert put(api, "/v1/agent/service/register", body).status == 200
+    (shown,) = json.loads(get(api, "/v1/agent/services").body)["p"]["Proxy"]["Upstreams"]
+    assert names.items() <= shown.items()

@@ -149,7 +149,7 @@ class Upstream(GoStruct, frozen=True, gc=False):
         UNSET
     )
     """The permissions of the socket's file, as an octal number."""
-    destination_partition: Kept[str] = UNSET
+    destination_partition: Later[str] = UNSET
     destination_peer: Later[str] = UNSET
     centrally_configured: Kept[bool] = UNSET
 

@@ -76,6 +76,8 @@ class ServiceRouteDestination(HeaderChanges, frozen=True, gc=False):
     service: str = ""
     service_subset: str = ""
     namespace: str = ""
+    partition: Later[str] = UNSET
+    """It can only be `default`, which has no effect, so a server that lacks the field may drop it."""
     prefix_rewrite: str = ""
     request_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     idle_timeout_ns: LaterDuration = UNSET

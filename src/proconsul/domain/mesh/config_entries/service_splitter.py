@@ -7,11 +7,12 @@ import struct
 from collections.abc import Iterator
 from typing import Annotated, Self
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.fields import Tag, ToJson
+from proconsul.domain.fields import Later, Tag, ToJson
 from proconsul.domain.golang.json import number
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HeaderChanges
@@ -34,6 +35,8 @@ class ServiceSplit(HeaderChanges, frozen=True, gc=False):
     service: str = ""
     service_subset: str = ""
     namespace: str = ""
+    partition: Later[str] = UNSET
+    """It can only be `default`, which has no effect, so a server that lacks the field may drop it."""
 
 
 class ServiceSplitterConfigEntry(ConfigEntry, frozen=True, gc=False):
