@@ -153,6 +153,12 @@ class ServerContext:
         """Returns the capabilities of all servers in Raft, including failed ones and those without a vote."""
         return self.replicas.current()
 
+    async def set_flags(self, flags: tuple[str, ...]) -> None:
+        """Sets those flags in the system metadata that are not set yet. Raises Raft's errors."""
+        for flag in flags:
+            if not self.store.tables.has_flag(flag):
+                await self.set_metadata(flag, "true")
+
     async def set_metadata(self, key: str, value: str) -> None:
         """Writes a row of the system metadata. An empty value deletes it.
 

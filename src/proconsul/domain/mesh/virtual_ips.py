@@ -20,6 +20,7 @@ VIRTUAL_NETWORK = IPv4Network("240.0.0.0/4")
 RESERVED_NETWORKS = (VIRTUAL_NETWORK, IPv4Network("127.0.0.0/8"))
 """No registration or config entry can claim these addresses."""
 ENABLED, ENABLED_FOR_GATEWAYS = "virtual-ips", "virtual-ips-term-gateway"
+FLAGS = (ENABLED, ENABLED_FOR_GATEWAYS)
 """The keys of the system metadata that turn allocation on."""
 TAG = "consul-virtual"
 """The tagged address of a sidecar. A terminating gateway has one for each service, with `GATEWAY_TAG`."""

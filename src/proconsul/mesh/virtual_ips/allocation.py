@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from functools import partial
 from itertools import chain, product
 from operator import attrgetter
@@ -35,21 +36,23 @@ from proconsul.mesh.config_entries.admission import OF_SERVICES
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.freed_addresses import PLACEHOLDER
 from proconsul.server.reads import RequestError
+from proconsul.state.errors import StateError
 from proconsul.state.gateways import destination_of
 from proconsul.state.store import Store
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS, Tables
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS, Tables, entry_key
 from proconsul.state.virtual_ips import find
 from proconsul.util.steps import map_rows
 
 BATCH_S = 0.25
 """The routine looks at the state at most this often."""
 _SERVICES_PER_COMMAND = 32
+_REWRITES_IN_FLIGHT = 32
 _TOPICS = ("connect", "gateways-of", CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS)
 """The changes after which a name may lack an address."""
-_FLAGS = (v.ENABLED, v.ENABLED_FOR_GATEWAYS)
 
 
 class _FormerAddresses(Struct):
@@ -66,13 +69,11 @@ async def enable(context: ServerContext) -> None:
 
     Raises Raft's errors, and `RequestError` if a server in Raft is too old.
     """
-    store = context.store
-    missing = [flag for flag in _FLAGS if not store.tables.has_flag(flag)]
+    is_enabled = all(map(context.store.tables.has_flag, v.FLAGS))
     problem = context.raft_servers().refusal(Capability.VIRTUAL_IPS, "cannot allocate virtual IPs")
-    if missing and problem:
+    if problem and not is_enabled:
         raise RequestError(problem)
-    for flag in missing:
-        await context.set_metadata(flag, "true")
+    await context.set_flags(v.FLAGS)
 
 
 async def run(context: ServerContext) -> None:
@@ -91,7 +92,10 @@ async def run(context: ServerContext) -> None:
         if servers.need_current_rules() or (is_used and servers.has(Capability.VIRTUAL_IPS)):
             await enable(context)
         if is_used and store.tables.rules.allocates_virtual_ips:
-            names, is_reserving = names if is_reserving else _all_names(store.tables), True
+            if not is_reserving:
+                await _tag_earlier_instances(context)
+                names = _all_names(store.tables)
+                is_reserving = True
             missing = [name for name in names if find(store.tables, name) is None]
             spelled = await run_steps(map_rows(missing, partial(spellings_in_mesh, store)))
             await reserve(context, chain.from_iterable(spelled))
@@ -104,6 +108,33 @@ async def run(context: ServerContext) -> None:
         # No watch reports that an old server has left Raft.
         await next_change(watches, None if servers.has(Capability.VIRTUAL_IPS) else 5.0)
         await asyncio.sleep(BATCH_S)
+
+
+async def _tag_earlier_instances(context: ServerContext) -> None:
+    """Rewrites the instances from before allocation began, so that the FSM adds their tagged addresses."""
+    t = context.store.tables
+
+    async def rewrite(node: str, service_id: str) -> None:
+        if (row := context.store.tables.service(node, service_id)) is not None:
+            # If the comparison fails, another write has tagged or deleted the instance.
+            op = TxnServiceOp("cas", context.store.tables.nodes[node].node, row)
+            with suppress(StateError):  # one unwritable row must not stop the allocation
+                await context.apply(MessageType.TXN, TxnRequest(ops=[TxnOp(service=op)]))
+
+    def untagged_on(node: str) -> list[tuple[str, str]]:
+        return [(node, key) for key, row in t.services.get(node, {}).items() if _lacks_tags(t, row)]
+
+    keys = list(chain.from_iterable(await run_steps(map_rows(list(t.services), untagged_on))))
+    for start in range(0, len(keys), _REWRITES_IN_FLIGHT):
+        await gather_in_order(*(rewrite(*key) for key in keys[start : start + _REWRITES_IN_FLIGHT]))
+
+
+def _lacks_tags(t: Tables, service: NodeService) -> bool:
+    tags = service.tagged_addresses or {}
+    if service.kind == TERMINATING_GATEWAY:
+        has_entry = entry_key(service.kind, service.service) in t.config_entries
+        return has_entry and not any(tag.startswith(v.GATEWAY_TAG) for tag in tags)
+    return bool(mesh_name(service)) and v.TAG not in tags
 
 
 async def reserve(context: ServerContext, services: Iterable[str]) -> None:

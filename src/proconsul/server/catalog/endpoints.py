@@ -9,6 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, sees_row, sees_service
+from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import excess_in_node
@@ -17,6 +18,7 @@ from proconsul.domain.catalog.validate import wrong_uuid
 from proconsul.domain.filters.filter import Filter
 from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh import virtual_ips
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
@@ -67,8 +69,21 @@ class Catalog:
             refuse_repeated_tags(
                 self._context.store.tables, request.node, request.service, request.checks or ()
             )
+        if self._is_first_transparent_sidecar(request.service):
+            await self._context.set_flags(virtual_ips.FLAGS)
+            return await self.register(request, call)  # the state may have changed since the checks
         await self._context.apply(MessageType.REGISTER, request)
         return Empty()
+
+    def _is_first_transparent_sidecar(self, service: c.NodeService | None) -> bool:
+        """Returns True if allocation has to begin now, so that this instance gets its virtual IP."""
+        return (
+            service is not None
+            and service.kind == c.CONNECT_PROXY
+            and service.proxy.mode == c.TRANSPARENT
+            and not self._context.store.tables.has_flag(virtual_ips.ENABLED)
+            and self._context.raft_servers().has(Capability.VIRTUAL_IPS)
+        )
 
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
         if not call.authorizer.is_unrestricted():

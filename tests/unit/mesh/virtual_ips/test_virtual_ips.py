@@ -185,3 +185,40 @@ async def test_a_freed_address_goes_only_to_the_service_that_had_it() -> None:
         assert len(set(used)) == 5
         t = server.store.tables
         assert "reservation" not in repr((t.virtual_ips, t.gateway_services, t.nodes, t.index))
+
+
+@pytest.mark.parametrize("is_central", [False, True])
+async def test_the_first_transparent_sidecar_and_earlier_instances_get_tagged_addresses(
+    monkeypatch: pytest.MonkeyPatch, is_central: bool
+) -> None:
+    monkeypatch.setattr(allocation, "BATCH_S", 0)
+    server = Server(server_config("s1", bootstrap=True), Metrics())
+
+    async def register(name: str, kind: str = "", **fields: Any) -> None:
+        service = c.NodeService(kind, service=name, port=1, **fields)
+        request = c.RegisterRequest(datacenter="dc1", node="N", address="10.0.0.1", service=service)
+        await server.call(methods.CATALOG_REGISTER, request)
+
+    async def write(**entry: Any) -> None:
+        await server.call(
+            methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", from_map(entry))
+        )
+
+    def tags(*names: str) -> list[str]:
+        rows = (server.store.tables.service("N", name) for name in names)
+        return [tag for row in rows for tag in row.tagged_addresses or ()]
+
+    async with running(server):
+        await register("Proxy", c.CONNECT_PROXY, proxy=c.ConnectProxyConfig("db"))
+        await register("native", connect=c.ServiceConnect(native=True))
+        await register("out", c.TERMINATING_GATEWAY)
+        await write(Kind="terminating-gateway", Name="out", Services=[{"Name": "mail"}])
+        assert tags("Proxy", "native", "out") == []
+        if is_central:
+            await write(Kind="proxy-defaults", Name="global", Mode="transparent")
+        else:
+            await register(
+                "first", c.CONNECT_PROXY, proxy=c.ConnectProxyConfig("web", mode="transparent")
+            )
+            assert tags("first") == [v.TAG]
+        await until(lambda: tags("Proxy", "native", "out") == [v.TAG, v.TAG, "consul-virtual:mail"])
