@@ -1,4 +1,4 @@
-"""Connects to everything that our agent would connect to, with its own TLS code and the given files.
+"""Connects to everything that our agent or its Envoys would verify, with our TLS code and the given files.
 
 OpenSSL refuses some certificates that Go accepts, and only a handshake shows which.
 """
@@ -24,7 +24,10 @@ from proconsul.config.tls import tls_config
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.mesh.ca.vault_config import auth_params, parse_vault
+from proconsul.domain.mesh.config_entries import jwt_provider
 from proconsul.mesh.ca.vault_client import VaultClient
+from proconsul.net import trust
+from proconsul.net.outbound import converse
 from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
@@ -57,7 +60,7 @@ async def check_handshakes(findings: Findings) -> None:
                 findings.obstacles.append(f"proconsul could not use {peer}: {error}")
 
     async with TaskScope("handshakes") as scope:
-        attempts = [*_servers(findings), *_other_peers(findings, scope)]
+        attempts = [*_servers(findings), *_other_peers(findings, scope), *_key_servers(findings)]
         await run_concurrently("peers", (attempt(*each) for each in attempts))
 
 
@@ -172,3 +175,51 @@ async def _probe_method(method: ACLAuthMethod, scope: TaskScope) -> None:
         await validator.review_own_token()
     else:
         await validator.probe()
+
+
+def _key_servers(findings: Findings) -> Iterator[Attempt]:
+    """Yields the JWKS servers of `jwt-provider` entries. Our Envoys verify more of them than Consul's."""
+    for entry in findings.store.tables.config_entries.values():
+        if not isinstance(entry, jwt_provider.JWTProviderConfigEntry) or any(entry.problems()):
+            continue  # the check of the state reports invalid entries
+        remote = entry.json_web_key_set.remote if entry.json_web_key_set else None
+        if remote is None or not remote.uri.startswith("https://"):
+            continue
+        peer = f"the JWKS server of jwt-provider/{entry.name}"
+        try:
+            authorities = _envoys_authorities(remote.trusted_ca())
+        except ConfigError as error:
+            findings.unchecked.append(
+                f"Cannot verify {peer}: {error}. Provide the CA here as its Envoys have it"
+            )
+        else:
+            yield peer, partial(_verify_key_server, remote, authorities)
+
+
+def _envoys_authorities(trusted: jwt_provider.JWKSTrustedCA) -> list[str]:
+    """Returns the PEM bundles that an Envoy on this machine would trust. Raises `ConfigError`."""
+    if trusted.inline_pem:
+        return [trusted.inline_pem]
+    if variable := trusted.environment_variable:
+        if variable not in os.environ:
+            raise ConfigError(f"the environment variable {variable!r} is not set")
+        return [os.environ[variable]]
+    path = trusted.filename or jwt_provider.SYSTEM_ROOTS
+    if not os.path.isfile(path):  # the entry could also name a device or a pipe
+        raise ConfigError(f"{path!r} is not a file")
+    return trust.read_authorities(path, settings=("TrustedCA", ""))
+
+
+async def _verify_key_server(remote: jwt_provider.RemoteJWKS, authorities: list[str]) -> None:
+    host, port = remote.address()
+    context = trust.client_context(authorities)
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            await converse(host, port, context, "", lambda *_: asyncio.sleep(0))
+    except (ssl.SSLError, UnicodeError) as error:
+        raise ConfigError(
+            f"{error}. Requests with its tokens would be denied: give it a certificate for {host},"
+            " and name its CA in JWKSCluster.TLSCertificates.TrustedCA"
+        ) from error
+    except OSError as error:
+        raise ConnectError(str(error) or "no response") from error

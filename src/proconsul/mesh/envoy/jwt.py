@@ -29,8 +29,6 @@ from proconsul.mesh.envoy.resources import XdsResource, edit_configs
 from proconsul.util.address import is_ip
 
 JWT_FILTER = "envoy.filters.http.jwt_authn"
-SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
-"""Where Envoy's images have the public roots. Without `TrustedCA`, Consul would trust any server."""
 _FETCH_TIMEOUT_S = 5.0
 
 
@@ -162,11 +160,8 @@ def keys_cluster(entry: p.JWTProviderConfigEntry) -> Part:
     endpoints, _ = assignment(cluster.name, (Priority((ClusterEndpoint(host, port),)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if remote.uri.startswith("https://"):
-        trusted = (
-            wanted.tls_certificates and wanted.tls_certificates.trusted_ca
-        ) or p.JWKSTrustedCA()
         cluster.transport_socket.CopyFrom(
-            tls.calling_host(host, _roots(trusted), sends_sni=remote.use_sni)
+            tls.calling_host(host, _roots(remote.trusted_ca()), sends_sni=remote.use_sni)
         )
     yield XdsResource.of(cluster.name, cluster)
 
@@ -176,4 +171,4 @@ def _roots(trusted: p.JWKSTrustedCA) -> DataSource:
         return DataSource(inline_string=trusted.inline_pem)
     if trusted.environment_variable:
         return DataSource(environment_variable=trusted.environment_variable)
-    return DataSource(filename=trusted.filename or SYSTEM_ROOTS)
+    return DataSource(filename=trusted.filename or p.SYSTEM_ROOTS)

@@ -18,7 +18,8 @@ from proconsul.cli.migrate.handshakes import check_handshakes
 from proconsul.domain.acl import types as t
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import CAConfiguration
-from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries import jwt_provider, kinds
+from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.ports import free_port
@@ -78,6 +79,52 @@ async def test_an_unreachable_server_or_an_expired_certificate_is_not_safe(
     findings.check_configuration([], ["-bind=127.0.0.1", "-hcl", settings], {})
     await check_handshakes(findings)
     assert findings.verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("name", "trusted", "verdict"),
+    [
+        ("127.0.0.1", {"InlineString": "{pem}"}, "safe"),
+        ("127.0.0.1", {"Filename": "{file}"}, "safe"),
+        ("127.0.0.1", {"EnvironmentVariable": "JWKS_CA"}, "safe"),
+        ("127.0.0.1", {}, "unsafe"),
+        ("other.example", {"Filename": "{file}"}, "unsafe"),
+        ("127.0.0.1", {"Filename": "/dev/zero"}, "incomplete"),
+        ("127.0.0.1", {"EnvironmentVariable": "UNSET_CA"}, "incomplete"),
+    ],
+)
+async def test_a_jwks_server_is_safe_only_if_envoy_would_trust_it(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    trusted: dict[str, str],
+    verdict: str,
+) -> None:
+    files = TestAuthority(tmp_path).issue("peer", [name])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    pem = Path(files.ca).read_text()
+    monkeypatch.setenv("JWKS_CA", pem)
+    monkeypatch.setattr(
+        jwt_provider, "SYSTEM_ROOTS", TestAuthority(tmp_path, "public").client("a").ca
+    )
+    port = free_port()
+    remote: dict[str, Any] = {"URI": f"https://127.0.0.1:{port}/keys"}
+    for key, value in trusted.items():
+        source = {key: value.format(pem=pem, file=files.ca)}
+        remote["JWKSCluster"] = {"TLSCertificates": {"TrustedCA": source}}
+    entry = from_map({"Kind": "jwt-provider", "Name": "a", "JSONWebKeySet": {"Remote": remote}})
+    findings = Findings()
+    findings.store.tables.config_entries["jwt-provider", "a"] = entry
+    async with await asyncio.start_server(
+        lambda _, writer: writer.close(), "127.0.0.1", port, ssl=context
+    ):
+        await check_handshakes(findings)
+    assert findings.verdict == verdict
+
+    unreachable = Findings(store=findings.store)
+    await check_handshakes(unreachable)
+    assert unreachable.verdict == "incomplete"
 
 
 def test_the_warnings_of_validate_are_passed_on() -> None:

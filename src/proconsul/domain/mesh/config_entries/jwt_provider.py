@@ -25,6 +25,8 @@ from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
 JWT_PROVIDER = "jwt-provider"
 CLOCK_SKEW_S = 30
 BACKOFF_BASE_NS = 10**9
+SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
+"""Where Envoy's images have the public roots. Without `TrustedCA`, Consul would trust any server."""
 
 
 class _Sparse(GoStruct, frozen=True, gc=False):
@@ -85,6 +87,11 @@ class RemoteJWKS(_Sparse, frozen=True, gc=False):
     use_sni: Annotated[bool, Capability.SCHEMA_1_22] = False
     retry_policy: JWKSRetryPolicy | None = None
     jwks_cluster: JWKSCluster | None = field(default=None, name="JWKSCluster")
+
+    def trusted_ca(self) -> JWKSTrustedCA:
+        """Returns the source of the key server's CA. If all its fields are empty, `SYSTEM_ROOTS` applies."""
+        certificates = self.jwks_cluster.tls_certificates if self.jwks_cluster else None
+        return (certificates and certificates.trusted_ca) or JWKSTrustedCA()
 
     def address(self) -> tuple[str, int]:
         """Returns the host and the port of the URI. Raises ValueError."""
