@@ -57,28 +57,41 @@ class Recursion:
         log.error("all resolvers failed for question from client")
         return None
 
-    async def addresses(self, name: Name, *, now: bool) -> list[Record]:
-        """Returns the records of an alias from the first recursor that has some. Raises `MustWait`."""
+    async def addresses(self, name: Name, qtype: int, *, now: bool) -> list[Record]:
+        """Returns the records of an alias for a client's question of `qtype`. Raises `MustWait`.
+
+        A question that names no family, such as SRV, gets IPv6 addresses if there are no others.
+        """
         if not self._settings.recursors:
             return []
         if now:
             raise MustWait
-        question = dns.Question(name, dns.A)
+        records: list[Record] = []
+        for family in (qtype,) if qtype in {dns.A, dns.AAAA} else (dns.A, dns.AAAA):
+            if (found := await self._resolve(dns.Question(name, family))) is None:
+                break
+            records = found
+            if any(record.rtype == family for record in records):
+                break
+        return records
+
+    async def _resolve(self, question: dns.Question) -> list[Record] | None:
+        """Returns the answer of the first recursor that gives one, or None if all fail."""
         request = dns.encode(0, dns.RD, question)
         for recursor in self._in_order():
             answer = await self._exchange_with(request, question, recursor, tcp=False)
             if answer is not None and answer[3] & dns.RCODE_MASK in _ANSWERS:
                 return dns.decode(answer, _RECORDS_MAX).answer
-        log.error("all resolvers failed for name: name=%s", dns.text_of(name))
-        return []
+        log.error("all resolvers failed for name: name=%s", dns.text_of(question.name))
+        return None
 
-    async def imported_addresses(self, name: Name, *, now: bool) -> list[Record]:
+    async def imported_addresses(self, name: Name, qtype: int, *, now: bool) -> list[Record]:
         """Returns the same for an alias that a peer has chosen, but nothing if it leads into our domain."""
         if self._imported_lookups >= IMPORTED_LOOKUPS_MAX:
             return []
         self._imported_lookups += 1
         try:
-            records = await self.addresses(name, now=now)
+            records = await self.addresses(name, qtype, now=now)
         finally:
             self._imported_lookups -= 1
         names = [record.name for record in records]

@@ -359,10 +359,11 @@ class ZoneResolver:
 
     async def _follow(self, request: DnsRequest, alias: Name, *, is_imported: bool) -> list[Record]:
         """Returns the records to which `alias` leads, from our own domain or from a recursor."""
+        qtype = request.question.qtype
         if not self.is_ours(dns.lower(alias)):
             recursion = self._recursion
             resolve = recursion.imported_addresses if is_imported else recursion.addresses
-            found = await resolve(alias, now=request.lookups.now)
+            found = await resolve(alias, qtype, now=request.lookups.now)
             request.lookups.is_own = request.lookups.is_own and request.lookups.now
             return found
         if request.level < 1:
@@ -372,7 +373,7 @@ class ZoneResolver:
             )
             return []
         await request.lookups.before_alias()
-        question = dns.Question(alias, dns.ANY)
+        question = dns.Question(alias, qtype if qtype in {dns.A, dns.AAAA} else dns.ANY)
         inner = DnsRequest(
             question, None, False, "", request.lookups, request.level - 1, request.with_meta
         )

@@ -640,3 +640,40 @@ def test_an_answer_fits_the_clients_buffer_together_with_its_opt_record(kind: st
         query.add_ar(dnslib.EDNS0(udp_len=size, opts=[subnet]))
         for _ in range(3):  # the later ones come from the cache
             assert size - 70 < len(lookup.raw(bytes(query.pack()))) <= size
+
+
+@pytest.mark.parametrize(
+    ("host", "kind", "expected"),
+    [
+        ("both.example", "A", ["192.0.2.1"]),
+        ("both.example", "AAAA", ["2001:db8::1"]),
+        ("both.example", "SRV", ["192.0.2.1"]),
+        ("six.example", "A", []),
+        ("six.example", "SRV", ["2001:db8::6"]),
+        ("six.example", "ANY", ["2001:db8::6"]),
+        ("dual.node.consul", "A", ["10.0.0.1"]),
+        ("dual.node.consul", "AAAA", ["fd00::1"]),
+        ("outside.node.consul", "AAAA", ["2001:db8::1"]),
+    ],
+)
+def test_an_alias_leads_to_addresses_of_the_requested_family(
+    host: str, kind: str, expected: list[str]
+) -> None:
+    zone = dnslib.RR.fromZone(
+        "both.example. A 192.0.2.1\nboth.example. AAAA 2001:db8::1\nsix.example. AAAA 2001:db8::6"
+    )
+
+    async def recursor(message: bytes, *_: object) -> bytes:
+        reply = dnslib.DNSRecord.parse(message).reply()
+        reply.add_answer(*(r for r in zone if (r.rname, r.rtype) == (reply.q.qname, reply.q.qtype)))
+        return bytes(reply.pack())
+
+    dual = instance("dual", "10.0.0.1")
+    dual = replace(dual, node=replace(dual.node, tagged_addresses={"lan_ipv6": "fd00::1"}))
+    agent = FakeAgent(web=[instance("a", host)], db=[dual, instance("outside", "both.example")])
+    lookup = DnsHarness(agent, recursor, recursors=(("192.0.2.53", 53),))
+    names = ["web.service", "web.query"] + ([] if kind == "SRV" else ["a.node"])
+    for name in names:
+        answer = lookup(f"{name}.consul", kind)
+        found = [str(r.rdata) for r in answer.rr + answer.ar if r.rtype in {dns.A, dns.AAAA}]
+        assert found == expected, name
