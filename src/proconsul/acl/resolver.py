@@ -107,7 +107,7 @@ class TokenResolver:
                 logging.ERROR if is_new else logging.DEBUG, "Error resolving token: error=%s", error
             )
             return self._down if self.enabled else EVERYTHING
-        found = self._confine(await self._authorizer_of(policies), token, self._env.datacenter)
+        found = self._confine(await self.authorizer_of(policies), token, self._env.datacenter)
         self._env.metrics.sample("consul.acl.ResolveToken", (self._env.monotonic() - began) * 1000)
         if self._changes == changes:  # a change in the meantime may be missing from the result
             self._cache(secret, found, until.deadline)
@@ -126,7 +126,7 @@ class TokenResolver:
         if token.local:
             _, policies = await self._rows.with_token(ANONYMOUS_SECRET, Until(), find)
         if default_allow == self._default_allow:
-            granted = await self._authorizer_of(policies)
+            granted = await self.authorizer_of(policies)
         else:
             granted = await compute(
                 lambda: Authorizer(self.merged_rules(policies), default_allow=default_allow)
@@ -230,7 +230,8 @@ class TokenResolver:
         self.watches.recheck()
         self._known.clear()
 
-    async def _authorizer_of(self, policies: list[ACLPolicy]) -> Authorizer:
+    async def authorizer_of(self, policies: list[ACLPolicy]) -> Authorizer:
+        """Returns the permissions that these policies give together. Raises `RulesError`."""
         # The order matters: of rules that contradict each other in levels like "Read", the first one counts.
         key = tuple((policy.rules, policy.syntax) for policy in policies)
         if (found := self._in_use.get(key)) is not None:

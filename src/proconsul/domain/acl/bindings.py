@@ -10,13 +10,14 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.templates import check_template
+from proconsul.domain.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, check_template
 from proconsul.domain.errors import DomainError
 from proconsul.util.goquote import go_quote
 
 SERVICE, NODE, ROLE, POLICY, TEMPLATE = "service", "node", "role", "policy", "templated-policy"
 _NAMES = {SERVICE: t.IDENTITY_NAME, NODE: t.IDENTITY_NAME, ROLE: t.ROLE_NAME, POLICY: t.POLICY_NAME}
 BIND_TYPES = (*_NAMES, TEMPLATE)
+_IDENTITY_TEMPLATES = {SERVICE_TEMPLATE: SERVICE, NODE_TEMPLATE: NODE}
 
 _VARIABLE = re.compile(r"\$\{([^${}]*)\}")
 _LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
@@ -72,6 +73,23 @@ def bound_template(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> t.AC
     )
     check_template(policy)
     return policy
+
+
+def spelled_identity(
+    rule: t.ACLBindingRule, variables: Mapping[str, str]
+) -> tuple[str, str] | None:
+    """Returns `SERVICE` or `NODE`, and the rule's name with the capitals of the caller's attributes.
+
+    Returns None if the name has no capitals, or the rule binds something else. The rule must already have
+    given a valid name in lower case.
+    """
+    kind = rule.bind_type
+    pattern = rule.bind_name
+    if kind == TEMPLATE and rule.bind_vars:
+        kind = _IDENTITY_TEMPLATES.get(bound_template(rule, variables).template_name, kind)
+        pattern = rule.bind_vars.name
+    name = interpolate(pattern, variables)
+    return (kind, name) if kind in (SERVICE, NODE) and name != name.lower() else None
 
 
 def _lowered(variables: Mapping[str, str]) -> dict[str, str]:

@@ -145,7 +145,11 @@ def _exists(rows: AclQueries, table: Table[Named], row_id: str) -> bool:
 
 
 def service_identities(
-    identities: list[ACLServiceIdentity] | None, noun: str, *, local: bool = False
+    identities: list[ACLServiceIdentity] | None,
+    noun: str,
+    *,
+    local: bool = False,
+    of_login: bool = False,
 ) -> list[ACLServiceIdentity] | None:
     """Each service once, sorted. `noun` says what has them, and `local` that it is a local token."""
     merged: dict[str, list[list[str]]] = {}
@@ -158,13 +162,18 @@ def service_identities(
                 f"Service identity {go_quote(name)} cannot specify a list of datacenters on a "
                 "local token"
             )
-        if not IDENTITY_NAME.fullmatch(name):
+        if not _is_identity_name(name, of_login):
             raise RequestError(
                 f"Service identity {go_quote(name)} has an invalid name. Only lowercase alphanumeric "
                 "characters, '-' and '_' are allowed"
             )
         merged.setdefault(name, []).append(datacenters)
     return [ACLServiceIdentity(name, _united(merged[name])) for name in sorted(merged)] or None
+
+
+def _is_identity_name(name: str, of_login: bool) -> bool:
+    """Only the token of a login may have capitals, which come from the caller's verified name."""
+    return name.isascii() and bool(IDENTITY_NAME.fullmatch(name.lower() if of_login else name))
 
 
 def _united(lists: list[list[str]]) -> list[str] | None:
@@ -175,7 +184,7 @@ def _united(lists: list[list[str]]) -> list[str] | None:
 
 
 def node_identities(
-    identities: list[ACLNodeIdentity] | None, noun: str
+    identities: list[ACLNodeIdentity] | None, noun: str, *, of_login: bool = False
 ) -> list[ACLNodeIdentity] | None:
     """Each node once, sorted."""
     for identity in identities or ():
@@ -183,7 +192,7 @@ def node_identities(
             raise RequestError(f"Node identity is missing the node name field on this {noun}")
         if not identity.datacenter:
             raise RequestError(f"Node identity is missing the datacenter field on this {noun}")
-        if not IDENTITY_NAME.fullmatch(identity.node_name):
+        if not _is_identity_name(identity.node_name, of_login):
             raise RequestError(
                 "Node identity has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are "
                 "allowed"

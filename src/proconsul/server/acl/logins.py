@@ -14,7 +14,8 @@ from msgspec.structs import replace
 from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.identities import has_links
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.identities import has_links, linked_policies, valid_policies
 from proconsul.domain.errors import (
     AclNotFoundError,
     DomainError,
@@ -50,7 +51,8 @@ class Logins:
         validator = await self._system.validators.get(method)
         identity = await validator.verify(auth.bearer_token, self._context.unix_ns() / 1e9)
         async with self._context.shared_writes.admit():
-            token = await self._bind(await self._matching_rules(method, identity), identity)
+            rules = await self._matching_rules(method, identity)
+            token = await self._with_capitals(await self._bind(rules, identity), rules, identity)
             if not self._method(method.name).is_same(method):
                 raise RequestError("the auth method was changed during the login: log in again")
             if not has_links(token):
@@ -126,6 +128,40 @@ class Logins:
             node_identities=[t.ACLNodeIdentity(name, here) for name in names[bindings.NODE]],
             templated_policies=templates,
         )
+
+    async def _with_capitals(
+        self, token: t.ACLToken, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity
+    ) -> t.ACLToken:
+        """Adds identities in the caller's own spelling, under which it will register.
+
+        ACL rules are case-sensitive and the catalog is not, so capitals must not evade a rule that denies.
+        """
+        spelled = [
+            found
+            for rule in rules
+            if (found := bindings.spelled_identity(rule, identity.variables))
+        ]
+        if not spelled:
+            return token
+        authorizer = await self._authorizer(token)
+        services = list(token.service_identities or ())
+        nodes = list(token.node_identities or ())
+        for kind, name in spelled:
+            lower = name.lower()
+            if kind == bindings.NODE:
+                if authorizer.node_write(lower):
+                    nodes.append(t.ACLNodeIdentity(name, self._context.datacenter))
+            elif all(map(authorizer.service_write, (lower, f"{lower}-sidecar-proxy"))):
+                services.append(t.ACLServiceIdentity(name))
+        return replace(token, service_identities=services, node_identities=nodes)
+
+    async def _authorizer(self, token: t.ACLToken) -> Authorizer:
+        """Returns the permissions of a token that is not stored yet, with the policies of all datacenters."""
+        role_ids = [link.id for link in token.roles or ()]
+        roles = (await run_steps(self._rows.by_ids(ROLES, role_ids))).value
+        linked = (await run_steps(self._rows.by_ids(POLICIES, linked_policies(token, roles)))).value
+        policies = [*linked, *valid_policies(token, roles, (), self._context.datacenter)]
+        return await self._system.resolver.authorizer_of(policies)
 
     def _grants(self, rule: t.ACLBindingRule, identity: bindings.LoginIdentity) -> bool:
         """False if the rule names a role or policy that does not exist."""

@@ -306,14 +306,15 @@ class Tokens:
 
     def _checked(self, token: t.ACLToken) -> t.ACLToken:
         """With links by id, each once, and its hash."""
+        of_login = bool(token.auth_method)
         token = replace(
             token,
             policies=links_by_id(self._rows, POLICIES, token.policies),
             roles=links_by_id(self._rows, ROLES, token.roles),
             service_identities=service_identities(
-                token.service_identities, "token", local=token.local
+                token.service_identities, "token", local=token.local, of_login=of_login
             ),
-            node_identities=node_identities(token.node_identities, "token"),
+            node_identities=node_identities(token.node_identities, "token", of_login=of_login),
             templated_policies=templated_policies(token.templated_policies, local=token.local),
         )
         if token.rules:

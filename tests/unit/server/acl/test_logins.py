@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -70,7 +71,7 @@ async def test_rules_of_all_types_grant_what_their_selectors_match(tmp_path: Pat
         await bind(world, "dc1", "templated-policy", "builtin/service", bind_vars=variables)
 
         plain = await login(world, "dc1", sub="Web", groups="rooted")
-        assert plain.service_identities == [t.ACLServiceIdentity("web")]
+        assert [row.service_name for row in plain.service_identities] == ["Web", "Web-db", "web"]
         assert (plain.policies, plain.roles, plain.node_identities) == (None, None, None)
         assert (plain.local, plain.expires_ns) == (True, plain.created_ns + HOUR_NS)
         assert plain.description == 'token created via login: {"pod":"a"}'
@@ -214,6 +215,42 @@ async def test_the_read_only_policy_is_stored_on_first_use_even_in_a_secondary(
         ):
             with pytest.raises(ProconsulError, match=r"not permitted|cannot be prefixed"):
                 await world.rpc("dc1", method, **fields)
+
+
+async def test_a_login_may_register_its_name_with_capitals_unless_a_policy_denies_that_name(
+    tmp_path: Path,
+) -> None:
+    async with federation(tmp_path, 1) as world:
+        denial = 'service "bank" { policy = "deny" } node "bank" { policy = "deny" }'
+        await world.rpc("dc1", methods.ACL_POLICY_SET, policy=t.ACLPolicy(name="p", rules=denial))
+        await world.rpc(
+            "dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="r", policies=[t.ACLLink(name="p")])
+        )
+        variables = t.ACLTemplateVariables("${value.name}")
+        for kind, is_template in product(("service", "node"), (False, True)):
+            method = f"{kind}-{is_template}"
+            await set_method(world, "dc1", method)
+            await bind(world, "dc1", "role", "r", auth_method=method)
+            if is_template:
+                await bind(
+                    world,
+                    "dc1",
+                    "templated-policy",
+                    f"builtin/{kind}",
+                    auth_method=method,
+                    bind_vars=variables,
+                )
+            else:
+                await bind(world, "dc1", kind, auth_method=method)
+            token = await login(world, "dc1", method, sub="Shop-Api")
+            assert await allows(world, "dc1", token, kind, "Shop-Api", "write")
+            assert await allows(world, "dc1", token, kind, "shop-api", "write")
+            assert not await allows(world, "dc1", token, kind, "SHOP-API", "write")
+            await world.rpc(
+                "dc1", methods.ACL_TOKEN_SET, acl_token=token
+            )  # it can still be updated
+            denied = await login(world, "dc1", method, sub="Bank")
+            assert not await allows(world, "dc1", denied, kind, "Bank", "write")
 
 
 async def test_a_missing_claim_does_not_shorten_a_bound_name(tmp_path: Path) -> None:
