@@ -12,6 +12,8 @@ import sys
 from collections.abc import Callable, Container, Iterator, Sequence
 from typing import TypeAlias
 
+from msgspec import UNSET
+
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.errors import DomainError
@@ -188,7 +190,7 @@ class Graph:
             return self._split_or_resolve(self._service)
         node, routes = Node(ROUTER, _qualified(router.name, DEFAULT_NAMESPACE, self._partition)), []
         self._record_protocol(router.name)
-        for route in (*(router.routes or ()), _default_route(router)):
+        for route in (*(router.routes or ()), _default_route(router, self._partition)):
             to = route.destination or ServiceRouteDestination()
             service = to.service or self._service
             if to.service_subset:
@@ -382,9 +384,12 @@ class Graph:
         return self._peer_targets.setdefault(found.id, found) if to.peer else found
 
 
-def _default_route(router: ServiceRouterConfigEntry) -> ServiceRoute:
+def _default_route(router: ServiceRouterConfigEntry, partition: str) -> ServiceRoute:
     """Returns the route for requests that match no other one. It leads to the service itself."""
     match = ServiceRouteMatch(ServiceRouteHTTPMatch(path_prefix="/"))
     return ServiceRoute(
-        match, ServiceRouteDestination(service=router.name, namespace=DEFAULT_NAMESPACE)
+        match,
+        ServiceRouteDestination(
+            service=router.name, namespace=DEFAULT_NAMESPACE, partition=partition or UNSET
+        ),
     )
