@@ -66,6 +66,14 @@ def _alike(query: DnsQuery, ours: Any, theirs: Any) -> bool:
     return bool(ours == theirs)
 
 
+def _drop_wrong_family(query: DnsQuery, theirs: Any) -> None:
+    """Behind a CNAME into its own domain, Consul answers a question for AAAA with an A record."""
+    if query.kind == "AAAA":
+        theirs["answer"] = [
+            row for row in theirs["answer"] if not row.startswith("n4.node.consul. 1 ")
+        ]
+
+
 def test_answers_are_those_of_consul(pair: list[Any]) -> None:
     different = []
     for query in EXACT:
@@ -78,6 +86,7 @@ def test_answers_are_those_of_consul(pair: list[Any]) -> None:
                 records[:] = [record for record in records if "consul-version=" not in str(record)]
         if query.name in ABOVE and query.kind not in {"SOA", "NS", "AXFR"}:
             assert (ours.pop("rcode"), theirs.pop("rcode")) == (NOERROR, NXDOMAIN), query
+        _drop_wrong_family(query, theirs)
         if not _alike(query, ours, theirs):
             keys = [key for key in ours if ours[key] != theirs[key]]
             different.append((query, {k: (ours[k], theirs[k]) for k in keys}))
@@ -183,6 +192,7 @@ def test_prepared_queries_are_those_of_consul(pair: list[Any]) -> None:
     for name, kind in itertools.product(BY_DNS, ("A", "SRV", "ANY", "AAAA")):
         query = DnsQuery(f"{name}.query.consul", kind, False, 1400)
         ours, theirs = (plain(exchange(a.address, query.packed()), a.address) for a in pair)
+        _drop_wrong_family(query, theirs)
         if ours != theirs:
             different.append((query, ours, theirs))
     assert not different, "\n".join(map(str, different))
