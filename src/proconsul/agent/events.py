@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw, field
 
 from proconsul.domain.api.events import event_index
-from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
+from proconsul.domain.base import NIL, bytes_of, decode, encode, raw_bytes
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.regexp import (
@@ -72,7 +72,7 @@ def encode_event(event: FiredEvent) -> bytes:
     """Encodes an event for gossip. The payload is binary, as in Consul's encoding."""
     payload = event.payload
     raw = Raw(msgspec.msgpack.encode(payload)) if payload else NIL
-    return msgspec.msgpack.encode(msgspec.structs.replace(event, raw_payload=raw))
+    return encode(msgspec.structs.replace(event, raw_payload=raw))
 
 
 def decode_event(data: bytes) -> FiredEvent:

@@ -6,6 +6,7 @@ program's name (`proconsul`, or `consul` through a link) makes no difference.
 
 from __future__ import annotations
 
+import io
 import os
 import signal
 import sys
@@ -218,6 +219,8 @@ _VERSION = frozenset({"-v", "-version", "--version"})
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs one command line and returns its exit status."""
     args = list(sys.argv[1:] if argv is None else argv)
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="surrogateescape")  # keys need not be UTF-8
     if os.getpid() == 1:
         # Linux drops a signal for which a container's first process has no handler.
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))

@@ -19,7 +19,7 @@ from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import decode_errors, refused, refusing
+from proconsul.interfaces.http.errors import bad_request, decode_errors, refused, refusing
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.mesh.connect import AuthorizeRequestError
@@ -51,6 +51,8 @@ class CAConfiguration(GoStruct, frozen=True, gc=False):
 
 async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/connect/ca/leaf/:service: certificate and key from the agent's cache."""
+    if req.rest.encode(errors="ignore").decode() != req.rest:
+        raise bad_request("A certificate needs a service name that is valid UTF-8")
     options = query_options(req, api.config)
     found = await api.agent.connect.leaf(
         req.rest, options["datacenter"], options.get("token", ""), *_waiting(options)
