@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw, field
 
 from proconsul.domain.api.events import event_index
-from proconsul.domain.base import NIL, bytes_of, decode, encode, raw_bytes
+from proconsul.domain.base import NIL, GoStruct, bytes_of, decode, encode, raw_bytes
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.regexp import (
@@ -39,7 +39,7 @@ VERSION_MAX = 1
 REMOTE_EXEC = "_rexec"
 
 
-class FiredEvent(msgspec.Struct, frozen=True, omit_defaults=True):
+class FiredEvent(GoStruct, frozen=True, omit_defaults=True):
     """One event."""
 
     id: str = field(default="", name="ID")
