@@ -25,7 +25,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/
 CONSTRAINED = {
     "kind": "connect-proxy", "destination_type": "service", "mode": "local", "protocol": "http",
     "path": "/path", "local_bind_address": "127.0.0.1", "destination_namespace": "default",
-    "type": "file",
+    "destination_partition": "default", "type": "file",
 }  # fmt: skip
 """Values for the fields that validation restricts."""
 EXCLUSIVE = {"local_bind_socket_path", "local_bind_socket_mode", "json_format", "destination_peer"}

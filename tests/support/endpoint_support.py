@@ -140,6 +140,8 @@ class ServerInMemory:
         return 1_600_000_000_000_000_000
 
     put_record = ServerContext.put_record
+    set_flags = ServerContext.set_flags
+    set_metadata = ServerContext.set_metadata
 
     def raft_servers(self) -> ServerSet:
         release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
