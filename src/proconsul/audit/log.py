@@ -18,6 +18,7 @@ from functools import lru_cache
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.audit.outcomes import SUCCESS, Outcome
@@ -148,10 +149,12 @@ class AuditLog:
             principal.token = principal.token or self._tokens.peek(principal.secret)[1]
             # An invented token must not hide the name of what was changed.
             secret = principal.secret if principal.token or not is_success else ""
-        items_max = ITEMS_MAX if outcome.name in ("success", "unknown") else UNSUCCESSFUL_ITEMS_MAX
-        redact = Redactor(secret, self._is_secret, items_max).redact
+        may_have_effect = outcome.name in ("success", "unknown")
+        items_max = ITEMS_MAX if may_have_effect else UNSUCCESSFUL_ITEMS_MAX
+        keeps_names = may_have_effect and not self._is_configured(secret)
+        redact = Redactor(secret, self._is_secret, items_max, keeps_names=keeps_names).redact
         response = {"status": event.status, "outcome": outcome.name, "error": outcome.error}
-        fields = redact({"request": event.request, "object": event.object})
+        fields = redact({"request": event.request, "object": event.object}, is_name=True)
         fields["request"] |= {name: value for name in _ORIGIN if (value := event.request.get(name))}
         fields["response"] = {name: value for name, value in response.items() if value}
         kind, began_ns = event.type, event.began_ns  # `write` must not keep a large request
@@ -162,7 +165,7 @@ class AuditLog:
             is_authenticated = principal is not None and principal.is_authenticated
             is_exempt = is_success or is_authenticated or not self._tokens.settings.enabled
             if is_exempt or self._tokenless.take(time.monotonic(), len(line)):
-                self._put(line, has_priority=items_max == ITEMS_MAX)
+                self._put(line, has_priority=may_have_effect)
             else:
                 self._throttled += 1
 
@@ -170,6 +173,10 @@ class AuditLog:
             principal.lookup.add_done_callback(write)
         else:
             write()
+
+    def _is_configured(self, secret: str) -> bool:
+        """Returns True for a secret in this agent's files, which no caller can have chosen."""
+        return secret in astuple(self._tokens.settings.tokens)
 
     def _is_secret(self, text: str) -> bool:
         return self._tokens.peek(text)[1] is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import re
 from collections.abc import AsyncIterator, Iterator
@@ -22,6 +23,7 @@ from proconsul.audit.calls import RpcAudit
 from proconsul.audit.log import AuditLog
 from proconsul.audit.redaction import Redactor
 from proconsul.domain.acl import requests as acl
+from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.types import ID_ACCESSOR, ID_SECRET
 from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.enrolment.invitations import RedeemRequest
@@ -203,6 +205,43 @@ async def test_a_sender_cannot_hide_a_write(cluster: Cluster) -> None:
     assert find_events(path, "denied", request={"endpoint": "KVS.Apply"})
     (padded,) = find_events(path, "unknown", object={"rpc": "Txn.Apply"})
     assert padded["object"]["ops"][-1] == {"kv": {"op": "set", "key": "last"}}
+
+
+async def test_a_sender_cannot_hide_a_name_by_making_it_a_secret(cluster: Cluster) -> None:
+    server = cluster.first
+    key = "production/database/password"
+    like_secrets = [
+        "12345678-1234-1234-1234-123456789abc",
+        "a/token=b",
+        "eyJa.eyJ" + "b" * 40,
+        "c" * 600,
+    ]
+    cases = [(key, key), (key[3:-3], key), *((name, name) for name in like_secrets)]
+    async with audited(server) as path:
+        for secret, name in cases:
+            legacy = acl.ACLRequest(token=ROOT, op="set", acl=ACL(id=secret, type="management"))
+            assert not await send(server, methods.ACL_APPLY, legacy)
+            write = KVSRequest(token=secret, op="set", dir_ent=DirEntry(key=name))
+            assert not await send(server, methods.KVS_APPLY, write)
+    assert len(find_events(path, object={"key": key})) == 2
+    for name in like_secrets:
+        assert find_events(path, object={"key_sha256": hashlib.sha256(name.encode()).hexdigest()})
+        assert name not in path.read_text()
+
+
+@pytest.mark.parametrize("keeps_names", [False, True])
+def test_a_chosen_secret_stays_only_in_the_names_of_a_change(keeps_names: bool) -> None:
+    secret = "Catalog.Deregister"
+    fields = {"endpoint": secret, "services": ["web", secret], "description": secret}
+    shown = Redactor(secret, secret.__eq__, 9, keeps_names=keeps_names).redact(fields, is_name=True)
+    digest = hashlib.sha256(secret.encode()).hexdigest()
+    hidden = {
+        "endpoint": "<hidden>",
+        "endpoint_sha256": digest,
+        "services": ["web", "<hidden>"],
+        "services_sha256": [digest],
+    }
+    assert shown == (fields if keeps_names else hidden) | {"description": "<hidden>"}
 
 
 async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster: Cluster) -> None:
