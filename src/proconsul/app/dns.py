@@ -60,7 +60,7 @@ async def start_dns(agent: Agent, config: AgentConfig, token: Callable[[], str])
     try:
         for address in config.addresses.dns:
             try:
-                await listener.listen(*address)
+                await listener.listen(*address, config.addresses.dns)
             except OSError as error:
                 raise ConfigError(
                     f"ports.dns: cannot listen on {host_port(address)}:"

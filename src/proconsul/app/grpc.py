@@ -69,7 +69,8 @@ class GrpcInterface:
         config = self._config
         proxies = self._server.store.catalog.count_proxies if config.server else lambda: 0
         plain, with_tls = config.addresses.grpc, config.addresses.grpc_tls
-        async with aclosing(GrpcPorts(self._serve, config.unix_sockets, proxies)) as ports:
+        ports = GrpcPorts(self._serve, config.unix_sockets, proxies, (*plain, *with_tls))
+        async with aclosing(ports):
             try:
                 if self._secure is not None:
                     await _listen_with_tls(ports, config, self._secure)

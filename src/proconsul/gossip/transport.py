@@ -11,6 +11,7 @@ import asyncio
 import errno
 import logging
 import os
+import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 
@@ -89,14 +90,14 @@ class _Datagrams(asyncio.DatagramProtocol):
 
 
 class SocketTransport:
-    """UDP and TCP on `(host, port)`. Port 0 takes a free one."""
+    """UDP and TCP on `(host, port)`. Port 0 takes a free one, and a wildcard both IPv4 and IPv6."""
 
     def __init__(self, host: str, port: int, *, connections_max: int = CONNECTIONS_MAX) -> None:
         self._host, self._port = host, port
         self._connections_max = connections_max
         self._address: Address = (host, port)
         self._server: tcp_server.TcpServer | None = None
-        self._datagrams: _DatagramTransport | None = None
+        self._datagrams: dict[socket.AddressFamily, _DatagramTransport] = {}
         self.dropped = 0
         """Datagrams that were dropped because the socket's buffer was full."""
 
@@ -127,31 +128,50 @@ class SocketTransport:
         )
         await self._server.start(self._host, self._port)
         self._address = self._server.address
-        loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_datagram_endpoint(
-            lambda: _Datagrams(on_packet), local_addr=(self._host, self._address[1])
-        )
-        self._datagrams = cast("_DatagramTransport", transport)
+        for address in self._server.addresses:
+            self._datagrams[_family(address)] = await _bind_udp(address, on_packet)
 
     def send_packet(self, node: str, address: Address, data: bytes) -> None:
-        transport = self._datagrams
+        transport = self._datagrams.get(_family(address))
         if transport is None or transport.is_closing():
+            log.debug("packet to %s at %s lost: no socket of its family", node, host_port(address))
             return
         if transport.get_write_buffer_size() > SEND_BUFFER_BYTES_MAX:
             self.dropped += 1
             return
         try:
             transport.sendto(data, address)
-        except (OSError, ValueError) as error:  # no route, or a different address family
+        except (OSError, ValueError) as error:  # no route, or not an IP address
             log.debug("packet to %s at %s lost: %s", node, host_port(address), error)
 
     async def open_stream(self, node: str, address: Address, deadline: float) -> Stream:
         return await tcp.connect(address, deadline)
 
     async def aclose(self) -> None:
-        if self._datagrams is not None:
-            self._datagrams.close()
-            self._datagrams = None
+        for transport in self._datagrams.values():
+            transport.close()
+        self._datagrams.clear()
         if self._server is not None:
             server, self._server = self._server, None
             await server.aclose()
+
+
+def _family(address: Address) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+
+
+async def _bind_udp(address: Address, on_packet: OnPacket) -> _DatagramTransport:
+    loop = asyncio.get_running_loop()
+    protocol = _Datagrams(on_packet)
+    if address[0] != "::":
+        transport, _ = await loop.create_datagram_endpoint(lambda: protocol, local_addr=address)
+        return cast("_DatagramTransport", transport)
+    sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+    try:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # IPv4 has its own socket
+        sock.bind(address)
+    except OSError:
+        sock.close()
+        raise
+    transport, _ = await loop.create_datagram_endpoint(lambda: protocol, sock=sock)
+    return cast("_DatagramTransport", transport)

@@ -13,15 +13,18 @@ import socket
 import struct
 import sys
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any, cast
 
 from typing_extensions import override
 
+from proconsul.net.dual_stack import bound_address, listen_tcp
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope
+from proconsul.util.address import Address
 
 log = logging.getLogger("proconsul.dns")
 
@@ -65,25 +68,27 @@ class DnsListener:
         """Returns True if another question from TCP may be answered in this loop iteration."""
         self.dropped = 0
         """Datagrams that were dropped because too many were waiting."""
-        self._loop = asyncio.get_running_loop()
         self._udp: list[_Datagrams] = []
         self._tcp: list[asyncio.Server] = []
         self.open: set[_Stream] = set()
 
-    async def listen(self, host: str, port: int) -> int:
+    async def listen(self, host: str, port: int, configured: Collection[Address | str] = ()) -> int:
         """Listens on an address and returns the port. Port 0 takes one that is free for both.
 
+        A wildcard stands for both IPv4 and IPv6, unless `configured` has an address of the other family.
         Raises OSError.
         """
-        server = await self._loop.create_server(lambda: _Stream(self), host, port)
-        bound: int = server.sockets[0].getsockname()[1]
-        try:
-            self._udp.append(_Datagrams(self, host, bound))
-        except OSError:
-            server.close()
-            raise
-        self._tcp.append(server)
-        return bound
+        servers = await listen_tcp(partial(_Stream, self), (host, port), configured)
+        with ExitStack() as undo:
+            for server in servers:
+                undo.callback(server.close)
+            self._udp += [
+                undo.enter_context(closing(_Datagrams(self, *bound_address(server))))
+                for server in servers
+            ]
+            undo.pop_all()
+        self._tcp += servers
+        return bound_address(servers[0])[1]
 
     def answered(self, client_host: str) -> None:
         """Reports that a waiting datagram of this client was answered."""
@@ -112,6 +117,8 @@ class _Datagrams:
         try:
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+            if host == "::":
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             self._by_address = _wants_pktinfo(sock, host)
             sock.bind((host, port))
         except OSError:
@@ -211,7 +218,6 @@ def _wants_pktinfo(sock: socket.socket, host: str) -> bool:
     if sys.platform != "linux" or host not in {"0.0.0.0", "::"}:
         return False
     if host == "::":
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.setsockopt(socket.IPPROTO_IPV6, _RECVPKTINFO6, 1)
     else:
         sock.setsockopt(socket.IPPROTO_IP, _PKTINFO, 1)

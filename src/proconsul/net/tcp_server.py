@@ -6,17 +6,15 @@ import asyncio
 import logging
 import os
 import shutil
-from collections.abc import Awaitable, Callable
-from typing import cast
+from collections.abc import Awaitable, Callable, Collection
 
 from proconsul.net.buffer import StreamError
+from proconsul.net.dual_stack import BACKLOG, bound_address, listen_tcp
 from proconsul.net.tcp import TcpStream
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 
 log = logging.getLogger("proconsul.tcp")
-
-BACKLOG = 1024
 
 
 class TcpServer:
@@ -37,7 +35,7 @@ class TcpServer:
         self._handler, self._admit = handler, admit
         self._max_connections = max_connections
         self._scope = TaskScope(name)
-        self._server: asyncio.AbstractServer | None = None
+        self._servers: list[asyncio.Server] = []
         self._streams: set[TcpStream] = set()
         self.refused = 0
 
@@ -49,30 +47,36 @@ class TcpServer:
     @property
     def address(self) -> tuple[str, int]:
         """The bound (host, port), with the real port if 0 was requested."""
-        if self._server is None:
+        if not self._servers:
             raise RuntimeError("the server is not started")
-        sockets = cast("asyncio.base_events.Server", self._server).sockets
-        name = sockets[0].getsockname()
-        return (str(name[0]), int(name[1]))
+        return bound_address(self._servers[0])
 
-    async def start(self, host: str, port: int) -> None:
-        """Begins to listen. Raises OSError, which names the address, if it cannot be bound."""
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(
-            lambda: TcpStream(self._accepted), host, port, backlog=BACKLOG
+    @property
+    def addresses(self) -> list[Address]:
+        """The bound address of each family."""
+        return [bound_address(server) for server in self._servers]
+
+    async def start(self, host: str, port: int, configured: Collection[Address | str] = ()) -> None:
+        """Begins to listen. Raises OSError, which names the address, if it cannot be bound.
+
+        A wildcard stands for both IPv4 and IPv6, unless `configured` has an address of the other family.
+        """
+        self._servers = await listen_tcp(
+            lambda: TcpStream(self._accepted), (host, port), configured
         )
 
     async def start_unix(self, path: str) -> None:
         """Begins to listen on a Unix socket instead. Raises OSError."""
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_unix_server(
+        server = await loop.create_unix_server(
             lambda: TcpStream(self._accepted), path, backlog=BACKLOG
         )
+        self._servers = [server]
 
     def stop_listening(self) -> None:
         """Accepts no more connections. The present ones are still served."""
-        if self._server is not None:
-            self._server.close()
+        for server in self._servers:
+            server.close()
 
     async def aclose(self) -> None:
         """Stops listening, cancels the handlers and drops their connections."""

@@ -9,10 +9,11 @@ import ssl
 import stat
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING
 
+from proconsul.net.dual_stack import BACKLOG, bound_address, listen_tcp
 from proconsul.net.http.limits import HttpLimits
 from proconsul.net.http.message import Request, Response
 from proconsul.net.http.protocol import Admit, HttpConnection, RequestHandler
@@ -26,6 +27,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.address import Address
 
 if TYPE_CHECKING:
     from proconsul.net.http.streams import StreamSession
@@ -33,7 +35,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.http")
 
 SWEEP_INTERVAL_S = 1.0
-BACKLOG = 1024
 _TOO_MANY = b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
 
 
@@ -97,6 +98,7 @@ class HttpServer:
         self,
         host: str,
         port: int,
+        configured: Collection[Address | str] = (),
         *,
         tls: Callable[[], ssl.SSLContext] | None = None,
         handshake_timeout_s: float = 5.0,
@@ -104,17 +106,15 @@ class HttpServer:
         """Listens on an address and returns the bound one. Port 0 takes a free one. Raises OSError.
 
         `tls` returns the context for each new connection. Clients may choose HTTP/2 or HTTP/1.1 by ALPN.
+        A wildcard stands for both IPv4 and IPv6, unless `configured` has an address of the other family.
         """
         if tls is not None:
             listener = self._add_tls_listener(tls, handshake_timeout_s)
-            await listener.server.start(host, port)
+            await listener.server.start(host, port, configured)
             return listener.server.address
-        server = await self._loop.create_server(
-            lambda: HttpConnection(self), host, port, backlog=BACKLOG
-        )
-        self._listeners.append(server)
-        bound = server.sockets[0].getsockname()
-        return bound[0], bound[1]
+        servers = await listen_tcp(partial(HttpConnection, self), (host, port), configured)
+        self._listeners += servers
+        return bound_address(servers[0])
 
     def _add_tls_listener(self, tls: Callable[[], ssl.SSLContext], timeout_s: float) -> TlsListener:
         listener = TlsListener(

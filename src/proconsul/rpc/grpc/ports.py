@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 from proconsul.domain.mesh.ca.stream_names import mentions_server_name
@@ -17,7 +16,7 @@ from proconsul.net.tls import RECORD_BYTES, server_handshake
 from proconsul.runtime.clients import counted
 from proconsul.runtime.open_files import AGENT_FILES
 from proconsul.settings.http import UnixSockets
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ConfigError
 
 HANDSHAKE_S = 10.0
@@ -27,7 +26,6 @@ CONNECTIONS_MAX = 2100
 CONNECTIONS_OF_CLIENT = 200
 """The second half of the connections is reserved for addresses that have fewer than this."""
 _RECORD_HEADER_BYTES, _HANDSHAKE = 5, b"\x16"
-_OTHER_WILDCARD = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
 
 class GrpcPorts:
@@ -38,7 +36,10 @@ class GrpcPorts:
         serve: Callable[[PushStream], Awaitable[None]],
         sockets: UnixSockets,
         catalog_proxies: Callable[[], int] = lambda: 0,
+        configured: Collection[Address | str] = (),
     ) -> None:
+        """A wildcard leaves out the other address family if `configured` has an address of it."""
+        self._configured = configured
         self._serve, self._sockets = serve, sockets
         self._catalog_proxies, self._open_count, self._of_clients = (
             catalog_proxies,
@@ -48,8 +49,6 @@ class GrpcPorts:
         self.serve_peer: Callable[[PushStream], Awaitable[None]] | None = None
         """If set, it gets the TLS connections of cluster peers before their handshake, and limits them."""
         self._listeners: list[TcpServer] = []
-        self._implied: dict[tuple[str, int] | str, TcpServer] = {}
-        """The listeners of the other address family, which the configuration may name as well."""
 
     async def listen(
         self, address: tuple[str, int] | str, tls: Callable[[], ssl.SSLContext] | None = None
@@ -59,18 +58,6 @@ class GrpcPorts:
         `tls` is called for every handshake, so that certificates may change. As in Go, a wildcard address
         stands for both IPv4 and IPv6, if the machine has both.
         """
-        if address in self._implied:
-            return self._implied.pop(address)
-        listener = await self._open(address, tls)
-        if not isinstance(address, str) and address[0] in _OTHER_WILDCARD:
-            other = _OTHER_WILDCARD[address[0]], listener.address[1]
-            with suppress(ConfigError):
-                self._implied[other] = await self._open(other, tls)
-        return listener
-
-    async def _open(
-        self, address: tuple[str, int] | str, tls: Callable[[], ssl.SSLContext] | None
-    ) -> TcpServer:
         listener = TcpServer(
             partial(self._accept, tls), name="grpc", max_connections=AGENT_FILES // 2
         )
@@ -81,7 +68,7 @@ class GrpcPorts:
                 mode = int(self._sockets.mode, 8) if self._sockets.mode else None
                 set_permissions(address, mode, self._sockets.user, self._sockets.group)
             else:
-                await listener.start(*address)
+                await listener.start(*address, self._configured)
         except LookupError as error:
             raise ConfigError(f"unix_sockets: {error}") from error
         except OSError as error:
