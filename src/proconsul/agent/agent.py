@@ -213,8 +213,7 @@ class Agent:
     async def leave(self, token: str) -> None:
         """Leave gracefully and return when that is done, so that the request can be answered."""
         await self.access.require_agent_write(token)
-        # The agent leaves even if the client does not wait for the response.
-        await asyncio.shield(self.depart())
+        await self.depart()
 
     def depart(self) -> asyncio.Task[None]:
         """Leave gracefully, in a task; sets `stopped` when done."""

@@ -13,10 +13,12 @@ from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.interfaces.http.api import HandlerResult, Route
+from proconsul.interfaces.http.local_writes import shield_local_writes
 from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.net.http import HttpLimits, HttpServer, Request
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.shield import WriteShield
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.http import Http
 from proconsul.settings.network import ListenAddress
@@ -55,6 +57,9 @@ class HttpInterface:
 
             audited = HttpAudit(api, audit)
             handler, admit = audited, audited.admit
+        # The shield surrounds the audit log, which then records what an abandoned write has changed.
+        self._shield = WriteShield()
+        handler = shield_local_writes(api, handler, self._shield)
         self._new_cache = partial(ResponseCache, handler, agent, lambda: agent.tokens.default)
         self._server = HttpServer(
             self._new_cache(),
@@ -93,6 +98,7 @@ class HttpInterface:
     async def aclose(self) -> None:
         """Stop listening, and end what is in flight."""
         await self._server.aclose()
+        await self._shield.aclose()
 
     async def _listen(
         self, address: ListenAddress, tls: Callable[[], ssl.SSLContext] | None, name: str
@@ -107,7 +113,10 @@ class HttpInterface:
                     tls=tls, handshake_timeout_s=timeout,
                 )  # fmt: skip
                 return
-            await self._server.listen_tcp(*address, tls=tls, handshake_timeout_s=timeout)
+            configured = (*self._config.addresses.http, *self._config.addresses.https)
+            await self._server.listen_tcp(
+                *address, configured, tls=tls, handshake_timeout_s=timeout
+            )
         except LookupError as error:
             raise ConfigError(f"unix_sockets: {error}") from error
         except OSError as error:

@@ -284,6 +284,7 @@ class Server:
             self.acl.watches,
             self.routes.check_write,
             self.acl.accessor,
+            self.context.shield,
         )
 
     async def peer_acceptor(self) -> Acceptor:
@@ -414,6 +415,7 @@ class Server:
         await departure.hand_over(self.raft)
         await self._scope.aclose()
         await self.port.aclose()
+        await self.context.shield.aclose()
         await self.network.aclose()
         await snapshot_before_stop(self.store, self.raft)
         await self.raft.aclose()

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 
 from msgspec.structs import astuple, replace
 
@@ -38,7 +36,6 @@ from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import refuse
-from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
 
 CHANGES_MAX = 32
@@ -86,10 +83,7 @@ class Management:
         self._admit(request, call)
         token = t.decode_token(request.peering_token)
         self._check_issuer(token, request.peer_name)
-        # A token works once. So the attempt is completed or undone even if the caller disconnects.
-        attempt = _error_of(partial(self._establish, request, token))
-        if error := await asyncio.shield(self._context.spawn("peering-establish", attempt)):
-            raise error
+        await self._establish(request, token)
 
     async def delete(self, request: pr.DeleteRequest, call: Call) -> None:
         """Ends the peer's access. A leader routine then removes the imported data and the row."""
@@ -308,12 +302,3 @@ def _explained(error: PeerError, peering: p.Peering, *, by_gateways: bool) -> Do
             " generated, and the peer's gateways must reach port 8503 of its servers"
         )
     return DomainError(f"failed to exchange peering secret: {quote(str(error))}: {remedy}")
-
-
-async def _error_of(work: Callable[[], Awaitable[None]]) -> ProconsulError | None:
-    """Returns the error of the work, since a scope logs a task that raises as crashed."""
-    try:
-        await work()
-    except ProconsulError as error:
-        return error
-    return None

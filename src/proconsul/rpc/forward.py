@@ -5,6 +5,9 @@ Follows `ForwardRPC` in agent/consul/rpc.go. While there is no leader, a call wa
 that has applied all earlier commits. If another leader appears, calls to the old one are given up.
 A body is forwarded unchanged, unless this server has changed the request. `rpc.routing.outcome` decides
 what may be repeated.
+
+Once the handler of a write has begun, it runs to its end even if the caller is cancelled. A write that still
+waits for a leader is dropped with its caller, because it could overwrite newer ones.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder
 from proconsul.runtime.scheduler import budget_s
+from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.settings.limits import BlockingLimits, Limits, Performance
 from proconsul.util.errors import ProconsulError
@@ -155,11 +159,13 @@ class Forwarder:
         token_watches: TokenWatches | None = None,
         check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
         accessor: Callable[[str], str] = lambda _token: "",
+        shield: WriteShield | None = None,
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
-        `accessor(token)` returns the ID by which errors name a token.
+        `accessor(token)` returns the ID by which errors name a token. `shield` runs the handlers of writes.
         """
+        self._shield = shield or WriteShield()
         self._check_write, self._accessor = check_write, accessor
         self.interceptor: Interceptor | None = None
         self.gate: Callable[[Method | None, PeerInfo | None], None] | None = None
@@ -433,7 +439,12 @@ class Forwarder:
         limit_s = endpoint.cost.computing_s
         before = None if budget_s.get() == limit_s else budget_s.set(limit_s)
         try:
-            return await endpoint.handler(request, call)
+            if method.is_read:
+                return await endpoint.handler(request, call)
+            write = partial(endpoint.handler, request, call)
+            return await self._shield.run(
+                write, client.get(), call.source[0] if call.source else ""
+            )
         except errors.MissingPermissionError as error:
             raise error.for_token(self._accessor(getattr(request, "token", ""))) from None
         finally:

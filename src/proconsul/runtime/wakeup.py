@@ -20,7 +20,7 @@ class Signal:
             self._event.set()
             self._event = None
 
-    async def wait(self, timeout_s: float) -> bool:
+    async def wait(self, timeout_s: float | None) -> bool:
         """Returns True at the next `fire`, or False after `timeout_s`."""
         self._event = self._event or asyncio.Event()
         return await wait_for_event(self._event, timeout_s)

@@ -32,6 +32,7 @@ from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
@@ -122,6 +123,8 @@ class ServerContext:
         """`call_datacenter(method, datacenter, request)` asks a server of that datacenter."""
         self.spawn = scope.spawn
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
+        self.shield = WriteShield()
+        """Completes the writes of callers that have gone. Only dispatchers use it."""
         self._raft, self._readiness, self._scope = raft, readiness, scope
         self.replicas, self.stall = replicas, readiness.stall
         self._clock = asyncio.get_running_loop().time

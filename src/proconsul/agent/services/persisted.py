@@ -7,7 +7,6 @@ can read them.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import logging
 import os
@@ -120,10 +119,7 @@ class Persisted:
         The caller registers only if this succeeds. Raises `NotKeptError`, and then the old files stay.
         """
         if self._services is not None:
-            # The files are written even if the caller hangs up.
-            await asyncio.shield(
-                self._disk.run(Registration(self._services, self._checks).keep, fill)
-            )
+            await self._disk.run(Registration(self._services, self._checks).keep, fill)
 
     async def flushed(self) -> None:
         """Waits until all reports are written and all forgotten files are removed. Raises `OSError`."""

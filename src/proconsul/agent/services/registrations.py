@@ -6,8 +6,9 @@ directory (agent/agent.go, `AddService`, `AddCheck`, `persistService`).
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -26,7 +27,6 @@ from proconsul.agent.services.definitions import (
     require_runnable,
     require_short_id,
 )
-from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.agent.services.sidecars import expand_sidecar, sidecar_id
@@ -71,7 +71,8 @@ class Registrations:
         """Checks run in `scope`. `resolve` decides which services alias checks may follow."""
         self._settings, self._state, self._clock = settings, state, clock
         self._files = Persisted(settings.data_path)
-        self.in_order, self.flushed = InOrder(scope).run, self._files.flushed
+        self.flushed = self._files.flushed
+        self._changing = asyncio.Lock()
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
@@ -89,6 +90,11 @@ class Registrations:
             enabled=settings.enable_central_service_config,
         )
         self.maintenance = Maintenance(state, self._files, clock, self.remove_check)
+
+    async def in_order(self, change: Callable[[], Awaitable[None]]) -> None:
+        """Runs one change at a time, because each waits for the disk between its checks and its effect."""
+        async with self._changing:
+            await change()
 
     def reconfigure(self, settings: RuntimeConfig) -> None:
         """Take over what a reload may change of the settings."""

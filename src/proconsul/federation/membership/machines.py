@@ -81,10 +81,7 @@ class _Machines:
             used = self._membership.current.invitations_of(rows[0])
             invitations = [] if request.keep_invitation else sorted(used)
             if not request.dry_run:
-                # The first row ends the connection if this request has passed the revoked machine.
-                await asyncio.shield(
-                    self._context.spawn("revocation", self._commit(rows, invitations))
-                )
+                await self._commit(rows, invitations)
         errors = {} if request.dry_run else await self._spread()
         return m.RevocationReport(
             machine=m.summarize(self._membership.current, rows),

@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.compat.releases import THIS_BUILD
@@ -219,10 +220,8 @@ class Snapshots:
                 await asyncio.to_thread(amend, state, index, *amendments)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
-            replacing = self._replace(meta, state, for_state.pop_all())
-            work = self._context.spawn("restore", replacing)
-        if (failure := await asyncio.shield(work)) is not None:
-            raise failure
+            restore = partial(self._replace, meta, state, for_state.pop_all())
+        await self._context.shield.run(restore, "restore")
 
     async def _check(self, state: BinaryIO, *, force: bool) -> None:
         """Refuses a snapshot that a server in Raft could not share, or that needs `force`."""
@@ -257,13 +256,8 @@ class Snapshots:
                 "`proconsul snapshot restore -force` or PUT /v1/snapshot?force to an agent of proconsul"
             )
 
-    async def _replace(
-        self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack
-    ) -> DomainError | None:
-        """Replaces the state, closes `files`, and begins the leader routines again.
-
-        Returns the error, since the caller may be gone.
-        """
+    async def _replace(self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack) -> None:
+        """Replaces the state, closes `files`, and begins the leader routines again. Raises `DomainError`."""
         failure: DomainError | None = None
         try:
             with files, self._leadership.not_ready():
@@ -273,12 +267,13 @@ class Snapshots:
                     failure = errors.RestoreError(str(error))
         except ProconsulError as error:
             log.error("failed to restore snapshot: id=%s: %s", meta.id, error)
-            return errors.RestoreError(str(error))
+            raise errors.RestoreError(str(error)) from error
         self.restores += 1
         if failure is None:
             log.info("restored snapshot: id=%s index=%d", meta.id, meta.index)
         unmade = await self._reassert(barrier=failure is None)
-        return failure or unmade
+        if problem := failure or unmade:
+            raise problem
 
     async def _reassert(self, *, barrier: bool) -> DomainError | None:
         failure: DomainError | None = None

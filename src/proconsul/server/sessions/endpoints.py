@@ -10,6 +10,7 @@ from proconsul.acl.filtering import AclFilter, require
 from proconsul.domain import options as o
 from proconsul.domain.kv import session as s
 from proconsul.domain.log.messages import MessageType
+from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext, new_id
@@ -53,7 +54,12 @@ class Sessions:
                 request = replace(request, session=self._completed(session))
             case _:
                 raise RequestError(f"Invalid session operation {go_quote(request.op)}")
-        result = await self._context.apply(MessageType.SESSION, request)
+        try:
+            result = await self._context.apply(MessageType.SESSION, request)
+        except ApplyTimeout:
+            if request.op == s.SESSION_CREATE:
+                self._timers.reset(request.session)  # the command may still be committed
+            raise
         if request.op == s.SESSION_CREATE:
             self._timers.reset(request.session)
         else:

@@ -5,24 +5,31 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import StoredReport
 from proconsul.domain.catalog.types import NodeService
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.shield import WriteShield
 
 
 class _Files(Persisted):
     def __init__(self, data_dir: Path) -> None:
         super().__init__(data_dir)
-        self.in_order = InOrder(TaskScope("test")).run
+        self._shield = WriteShield()
+        self._changing = asyncio.Lock()
         self.registered: list[str] = []
+
+    async def in_order(self, change: Callable[[], Awaitable[None]]) -> None:
+        async def write() -> None:
+            async with self._changing:
+                await change()
+
+        await self._shield.run(write, "client")
 
 
 async def _register(files: _Files, name: str) -> None:
@@ -89,7 +96,7 @@ async def test_removed_registrations_do_not_return_after_a_restart(tmp_path: Pat
     assert _names(files) == files.registered == ["later"]
 
 
-async def test_a_change_is_dropped_if_its_client_hangs_up_before_it_is_scheduled(
+async def test_a_change_keeps_its_place_if_its_client_hangs_up_while_it_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = _Files(tmp_path)
@@ -98,7 +105,8 @@ async def test_a_change_is_dropped_if_its_client_hangs_up_before_it_is_scheduled
         await asyncio.sleep(0)
         waiting.cancel()
     await _register(files, "later")
-    assert _names(files) == files.registered == ["gone", "later"]
+    assert files.registered == ["gone", "web", "later"]
+    assert _names(files) == sorted(files.registered)
 
 
 async def test_the_report_of_a_check_that_was_removed_and_added_again_is_kept(
