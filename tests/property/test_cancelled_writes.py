@@ -1,0 +1,296 @@
+"""Every write runs to its end, at whichever `await` its caller is cancelled.
+
+Each step is repeated until the callers of its writes have been cancelled at all their awaits. A new write
+fails the test until a step makes it succeed.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from proconsul.domain.federation.states import FederationState
+from proconsul.interfaces.http.routes import routes
+from proconsul.rpc.methods import METHODS
+from proconsul.runtime.shield import WriteShield
+from tests.property.cancellations import Canceller
+from tests.property.plain_server import start_plain_server
+from tests.support.issuer_support import Issuer
+from tests.support.simulation.federation import Federation, simulate
+from tests.support.simulation.machine import Machine
+
+pytestmark = pytest.mark.slow
+
+WRITES = {name for name, method in METHODS.items() if not method.is_read} | {
+    pattern
+    for pattern, route in routes().items()
+    if pattern.startswith("/v1/agent/") and set(route.methods) != {"GET"}
+} - {"/v1/agent/connect/authorize"}
+ISSUER = Issuer()
+
+
+def send(
+    machine: Machine, method: str, path: str, body: Any = b"", token: str | None = None
+) -> Any:
+    response = machine.http(method, f"/v1/{path}", body, token)
+    assert response, f"{method} {path}: {response.status} {response.body}"
+    return response.json() if response.body else None
+
+
+def call(machine: Machine, name: str, **fields: Any) -> Any:
+    method = METHODS[name]
+    common = {"datacenter": machine.datacenter, "token": machine.federation.token}
+    common = {key: value for key, value in common.items() if hasattr(method.request, key)}
+
+    async def rpc() -> Any:
+        return await machine.agent.rpc(method, method.request(**common | fields))
+
+    return machine.wait(rpc(), unit="agent")
+
+
+def sessions(server: Machine, _name: str) -> None:
+    session = server.put("/v1/session/create", {"TTL": "10s"})["ID"]
+    server.put(f"/v1/session/renew/{session}")
+    server.put(f"/v1/session/destroy/{session}")
+
+
+def expiring_sessions(server: Machine, _name: str) -> None:
+    server.http("PUT", "/v1/session/create", {"TTL": "10s"})
+    server.federation.sleep(1)
+    assert server.get("/v1/session/list")
+    server.federation.sleep(20)
+    assert not server.get("/v1/session/list"), "the session does not expire"
+
+
+def data(server: Machine, name: str) -> None:
+    server.put(f"/v1/kv/{name}", b"1")
+    server.put("/v1/txn", [{"KV": {"Verb": "set", "Key": name}}])
+    send(server, "DELETE", f"kv/{name}")
+    service = {"Service": name, "Port": 80, "Connect": {"Native": True}}
+    server.put("/v1/catalog/register", {"Node": name, "Address": "10.1.9.9", "Service": service})
+    server.put("/v1/coordinate/update", {"Node": name, "Coord": {"Vec": [0] * 8}})
+    call(server, "Internal.AssignManualServiceVIPs", service=name, manual_vips=["10.9.9.9"])
+    server.put("/v1/catalog/deregister", {"Node": name})
+    query = send(server, "POST", "query", {"Name": name, "Service": {"Service": name}})
+    send(server, "DELETE", f"query/{query['ID']}")
+    server.put(f"/v1/event/fire/{name}")
+
+
+def acls(server: Machine, name: str) -> None:
+    policy = server.put(
+        "/v1/acl/policy", {"Name": name, "Rules": f'key "{name}" {{policy="read"}}'}
+    )
+    role = server.put("/v1/acl/role", {"Name": name})
+    token = server.put("/v1/acl/token", {})["AccessorID"]
+    server.put(f"/v1/acl/token/{token}/clone", {})
+    server.put("/v1/acl/create", {"ID": name})
+    server.put(f"/v1/acl/destroy/{name}")
+    server.put("/v1/acl/auth-method", {"Name": name, "Type": "jwt", "Config": ISSUER.config()})
+    rule = server.put(
+        "/v1/acl/binding-rule", {"AuthMethod": name, "BindType": "role", "BindName": name}
+    )
+    login = send(server, "POST", "acl/login", {"AuthMethod": name, "BearerToken": _jwt(server)}, "")
+    send(server, "POST", "acl/logout", token=login["SecretID"])
+    rows = {
+        "binding-rule": rule["ID"],
+        "auth-method": name,
+        "token": token,
+        "role": role["ID"],
+        "policy": policy["ID"],
+    }
+    for kind, row in rows.items():
+        send(server, "DELETE", f"acl/{kind}/{row}")
+    server.get("/v1/acl/replication")
+
+
+def _jwt(server: Machine) -> str:
+    now = int(server.wall())
+    return ISSUER.sign(iat=now, nbf=now, exp=now + 60)
+
+
+def bootstrap(server: Machine, _name: str) -> None:
+    index = server.agent.core.server.store.acl.can_bootstrap()[1]
+    (server.data / "acl-bootstrap-reset").write_text(str(index))
+    server.put("/v1/acl/bootstrap")
+
+
+def mesh(server: Machine, name: str) -> None:
+    server.put("/v1/config", {"Kind": "service-defaults", "Name": name})
+    send(server, "DELETE", f"config/service-defaults/{name}")
+    exact = f"connect/intentions/exact?source=a&destination={name}"
+    send(server, "PUT", exact, {"Action": "allow"})
+    send(server, "DELETE", exact)
+    server.get(f"/v1/agent/connect/ca/leaf/{name}")
+
+
+def mesh_ca(server: Machine, _name: str) -> None:
+    config = server.get("/v1/connect/ca/configuration")["Config"]
+    bits = 256 if config.get("PrivateKeyBits") == 384 else 384
+    config |= {"PrivateKeyType": "ec", "PrivateKeyBits": bits}
+    server.put("/v1/connect/ca/configuration", {"Provider": "consul", "Config": config})
+    server.federation.sleep(5)
+
+
+def agent(server: Machine, name: str) -> None:
+    server.put("/v1/agent/service/register", {"Name": name})
+    server.put("/v1/agent/check/register", {"Name": name, "TTL": "1m"})
+    for verb in "pass", "warn", "fail", "update":
+        server.put(f"/v1/agent/check/{verb}/{name}", {"Status": "passing"})
+    for enable in "true", "false":
+        server.put(f"/v1/agent/maintenance?enable={enable}")
+        server.put(f"/v1/agent/service/maintenance/{name}?enable={enable}")
+    assert server.get(f"/v1/catalog/service/{name}")
+    server.put(f"/v1/agent/check/deregister/{name}")
+    server.put(f"/v1/agent/service/deregister/{name}")
+    server.put(
+        "/v1/agent/token/config_file_service_registration", {"Token": server.federation.token}
+    )
+    server.put(f"/v1/agent/join/{server.address}")
+    server.put("/v1/agent/reload")
+
+
+def operator(server: Machine, name: str) -> None:
+    path = "/v1/operator/autopilot/configuration"
+    server.put(path, server.get(path))
+    key = {"Key": base64.b64encode(name.encode().ljust(32)).decode()}
+    send(server, "POST", "operator/keyring", key)
+    send(server, "DELETE", "operator/keyring", key)
+
+
+def raft_peers(server: Machine, name: str) -> None:
+    raft = server.agent.core.server.raft
+    for selector in "address=10.1.9.9:8300", f"id={name}":
+        deadline = server.network.kernel.now + 5
+        server.wait(raft.add_nonvoter(name, "10.1.9.9:8300", deadline), unit="agent")
+        send(server, "DELETE", f"operator/raft/peer?{selector}")
+
+
+def machines(server: Machine, name: str) -> None:
+    machine = server.federation.add("dc2", name, "client")
+    for method in "PUT", "DELETE":
+        send(server, method, f"operator/machines/services?node=dc2/{name}&services=web")
+    machine.put("/v1/agent/leave")
+    machine.power_off()
+    server.federation["t1"].put(f"/v1/agent/force-leave/{name}")
+    call(server, "Machines.Withdraw", datacenter="dc2", target="dc2", node=name, force=True)
+    server.put(f"/v1/operator/machines/revoke?node=dc2/{name}&force")
+
+
+def federation_settings(server: Machine, name: str) -> None:
+    invitation = server.put("/v1/operator/federation/invitation", {"Datacenter": "dc2"})
+    send(server, "DELETE", f"operator/federation/invitation/{invitation['ID']}")
+    for relays in ["dc1"], []:
+        server.put("/v1/operator/federation/relays", {"Relays": relays})
+    call(server, "FederationState.Apply", op="upsert", state=FederationState(name))
+    call(server, "Federation.Remove", target=name)
+    call(server, "Federation.DiscardConflicts")
+    call(server, "Machines.ReturnTokens")
+    call(server, "Internal.ReplicationProblems")
+    call(server, "Enrolment.GossipKeys")
+    call(server.federation["t1"], "Operator.FollowPrimary")
+
+
+def agent_ca(server: Machine, _name: str) -> None:
+    server.run("tls ca rotate")
+
+
+def promotion(server: Machine, _name: str) -> None:
+    for datacenter in "dc2", "dc1":
+        server.federation.promote(datacenter)
+        server.federation.until(server.status, 30)
+
+
+def leadership(server: Machine, _name: str) -> None:
+    federation = server.federation
+    if len(federation.servers("dc1")) == 1:
+        federation.add_datacenter("dc1", s2="server", s3="server")
+    send(server, "POST", "operator/raft/transfer-leader")
+    federation.sleep(2)
+
+
+def peering(server: Machine, name: str) -> None:
+    other = server.federation["p1"]
+    token = send(other, "POST", "peering/token", {"PeerName": name})
+    send(server, "POST", "peering/establish", {"PeerName": name, **token})
+    for side in server, other:
+        send(side, "DELETE", f"peering/{name}")
+    server.federation.sleep(2)
+
+
+def introductions(server: Machine, name: str) -> None:
+    other = server.federation["p1"]
+    for method in "AutoConfig.Enrol", "AutoConfig.Request", "AutoConfig.InitialConfiguration":
+        call(other, method, node=f"{name}-{len(method)}", jwt=_jwt(other))
+    domain = other.get("/v1/connect/ca/roots")["TrustDomain"]
+    uri = x509.UniformResourceIdentifier(f"spiffe://{domain}/agent/client/dc/dc1/id/{name}")
+    request = x509.CertificateSigningRequestBuilder(x509.Name([]))
+    request = request.add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+    call(
+        other,
+        "AutoEncrypt.Sign",
+        csr=request.sign(ISSUER.key, SHA256()).public_bytes(Encoding.PEM).decode(),
+    )
+
+
+def add_other_cluster(federation: Federation) -> None:
+    static = {
+        "jwt_validation_pub_keys": ISSUER.config()["JWTValidationPubKeys"],
+        "bound_audiences": ["consul"],
+    }
+    rules = {"authorization": {"enabled": True, "static": static}}
+    machine = start_plain_server(federation, auto_config=rules, acl={"enabled": True})
+    first = call(machine, "ACL.Bootstrap", token="").id  # it works only once
+    machine.put("/v1/acl/create", {"ID": federation.token, "Type": "management"}, first)
+
+
+STEPS = (
+    expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
+    introductions, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
+)  # fmt: skip
+
+
+@pytest.fixture
+def federation() -> Iterator[Federation]:
+    with simulate() as simulated:
+        yield simulated
+        print(simulated.journal.summary())
+
+
+@pytest.mark.timeout(600)
+def test_every_write_is_completed_at_whichever_await_its_caller_is_cancelled(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    canceller = Canceller(monkeypatch)
+    (server,) = federation.add_datacenter("dc1", s1="server,gateway")
+    federation.add_datacenter("dc2", t1="server,gateway")
+    add_other_cluster(federation)
+    names = (f"name{number}" for number in count())
+    for step in STEPS:
+        before = -1
+        while canceller.cancelled.total() > before:
+            before = canceller.cancelled.total()
+            step(server, next(names))
+            assert not canceller.interrupted
+    assert not WRITES - canceller.succeeded, "add a step that makes these writes succeed"
+    assert not federation.journal.crashes
+
+
+def test_without_the_shield_writes_are_interrupted_and_a_session_never_expires(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (server,) = federation.add_datacenter("dc1", s1="server")
+    monkeypatch.setattr(WriteShield, "run", lambda _shield, write, *_: write())
+    canceller = Canceller(monkeypatch)
+    with pytest.raises(AssertionError, match="does not expire"):
+        expiring_sessions(server, "")
+    server.http("PUT", "/v1/agent/service/register", {"Name": "web"})
+    assert {"Session.Apply at await 0", "/v1/agent/service/register at await 0"} <= set(
+        canceller.interrupted
+    )
