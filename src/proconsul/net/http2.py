@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import struct
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -28,6 +29,12 @@ UNPARSED_BYTES_MAX = 64 << 10
 """The limit for the frames of one block of headers. `h2` would collect 1 MiB."""
 SETTINGS_MAX = 64
 """A change of settings visits every stream. gRPC sends about ten while its windows grow."""
+SETTINGS_PER_FRAME_MAX = 100
+"""Go has the same limit."""
+HEADER_TABLE_BYTES = 4096
+"""The size of HPACK's dynamic table in each direction. It is the protocol's default."""
+INDEXED_BYTES_MAX = HEADER_TABLE_BYTES + 1024
+"""How much of a request's headers may come from HPACK's tables. It allows each entry to be used once."""
 UNSENT_BYTES_MAX = 512 << 10
 """Reading stops if the peer leaves this much unread. Bodies alone never get there, because a peer may be
 unable to read until we have read its own writes."""
@@ -38,7 +45,33 @@ FRAMES_AHEAD_MAX = 32
 CONNECTION_WINDOW_BYTES = 1 << 20
 FRAME_HEADER_BYTES = 9
 _PREFACE_BYTES = 24
-_CONTINUATION = 9
+_SETTINGS, _CONTINUATION = 4, 9
+_SETTING = struct.Struct(">HI")
+_KNOWN_SETTINGS = frozenset(SettingCodes)
+
+
+def limit_settings(frame: bytes) -> bytes:
+    """Returns a received frame without the settings that would cost memory. Raises `WireError`.
+
+    `h2` keeps 800 bytes for each unknown identifier, although RFC 9113 says to ignore them. It would also
+    keep as many of our own headers as the peer's table size allows.
+    """
+    size = len(frame) - FRAME_HEADER_BYTES
+    if frame[3] != _SETTINGS:
+        return frame
+    if size > SETTINGS_PER_FRAME_MAX * _SETTING.size:
+        raise WireError("a frame has too many settings")
+    if size % _SETTING.size or frame[4] & 1:
+        return frame  # an acknowledgement, or `h2` refuses it
+    kept = b"".join(
+        _SETTING.pack(
+            code,
+            min(value, HEADER_TABLE_BYTES) if code == SettingCodes.HEADER_TABLE_SIZE else value,
+        )
+        for code, value in _SETTING.iter_unpack(frame[FRAME_HEADER_BYTES:])
+        if code in _KNOWN_SETTINGS
+    )
+    return len(kept).to_bytes(3) + frame[3:FRAME_HEADER_BYTES] + kept
 
 
 class _Http2(H2Connection):
@@ -105,6 +138,8 @@ class Http2Driver:
                 for event in self.http2.receive_data(await self._read_frame()):
                     if isinstance(event, events.ConnectionTerminated):
                         return
+                    if isinstance(event, events.RequestReceived):
+                        self._check_expansion(event)
                     self._wake_senders(event)
                     on_event(event)
                 self.flush()
@@ -182,6 +217,12 @@ class Http2Driver:
             for grew in self._window_grew.values():
                 grew.set()
 
+    def _check_expansion(self, request: events.RequestReceived) -> None:
+        """Refuses an HPACK bomb, in which each byte repeats a long header. Huffman saves under half."""
+        size = sum(len(name) + len(value) for name, value in request.headers)
+        if size > 2 * self._unparsed + INDEXED_BYTES_MAX:
+            raise WireError("the headers of a request repeat the same long field")
+
     async def _read_frame(self) -> bytes:
         """Reads exactly one frame, because `h2` parses all that it gets, and checks lengths too late."""
         header = await self._read(FRAME_HEADER_BYTES)
@@ -189,7 +230,7 @@ class Http2Driver:
         self._unparsed = self._unparsed + size if kind == _CONTINUATION else size
         if size > FRAME_BYTES_MAX or self._unparsed > UNPARSED_BYTES_MAX:
             raise WireError("a frame is too large")
-        return header + await self._read(size) if size else header
+        return limit_settings(header + await self._read(size)) if size else header
 
     async def _read(self, count: int) -> bytes:
         if self._keepalive_s is None:

@@ -9,9 +9,11 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import H2Error
+from h2.settings import SettingCodes, Settings
 
-from proconsul.net.http2 import FRAME_BYTES_MAX, FRAME_HEADER_BYTES
+from proconsul.net.http2 import FRAME_BYTES_MAX, FRAME_HEADER_BYTES, limit_settings
 from proconsul.runtime.scheduler import checkpoint
+from proconsul.util.errors import WireError
 
 OVERHEAD_BYTES_MAX = 64 << 10
 """The limit for headers and control frames, which cost far more time per byte than the body."""
@@ -30,6 +32,7 @@ async def exchange(
     `fields` begin with the pseudo-headers. Raises OSError, and ValueError if the response is invalid.
     """
     http2 = H2Connection(H2Configuration(validate_inbound_headers=False))
+    http2.local_settings = Settings(client=True, initial_values={SettingCodes.ENABLE_PUSH: 0})
     unsent, overhead = memoryview(body), 0
     try:
         http2.initiate_connection()
@@ -68,6 +71,8 @@ async def _read_frame(reader: asyncio.StreamReader) -> bytes:
         header = await reader.readexactly(FRAME_HEADER_BYTES)
         if (size := int.from_bytes(header[:3])) > FRAME_BYTES_MAX:
             raise ValueError("the server does not speak HTTP/2")
-        return header + await reader.readexactly(size)
+        return limit_settings(header + await reader.readexactly(size))
+    except WireError as error:
+        raise ValueError(str(error)) from None
     except asyncio.IncompleteReadError:
         raise ValueError("the connection was closed without a response") from None

@@ -32,6 +32,7 @@ from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
 from proconsul.rpc.etag import ConditionalBody
+from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
@@ -425,6 +426,8 @@ class Forwarder:
         """
         if getattr(request, "min_query_index", 0):
             request = msgspec.structs.replace(request, min_query_index=0)
+        if len(getattr(request, "filter", "")) > UNPRIVILEGED_FILTER_CHARS_MAX:
+            return
         try:
             await endpoint.handler(request, Call(NOBODY, source))
         except errors.PermissionDeniedError:
@@ -434,6 +437,8 @@ class Forwarder:
         method = endpoint.method
         if method.is_read and not method.accepts_peer and getattr(request, "peer_name", None):
             raise errors.DomainError(f"{method.name} does not support specifying a peer")
+        if len(getattr(request, "filter", "")) > UNPRIVILEGED_FILTER_CHARS_MAX:
+            require_for_long_filter(call.authorizer)
         timer = method.timer
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
         limit_s = endpoint.cost.computing_s

@@ -22,8 +22,10 @@ from proconsul.runtime.clients import PoolFullError, client
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.wire.msgpack_stream import StreamDecoder
+from proconsul.wire.msgpack import unpack_small
+from proconsul.wire.msgpack_stream import ValueSplitter
 
+HEADER_ITEMS_MAX = 64
 HEADER_BYTES_MAX = 64 * 1024
 HEADER_S = 30.0
 """A peer must send its header within this time."""
@@ -190,17 +192,18 @@ async def _exchange(stream: Stream, body: AsyncIterator[bytes]) -> tuple[bytes, 
 
 async def _header(stream: Stream) -> tuple[bytes, bytes]:
     """Returns the first msgpack value, and the bytes that came after it."""
-    decoder, received = StreamDecoder(READ_BYTES + HEADER_BYTES_MAX), bytearray()
-    while not decoder.next()[0]:
-        if len(received) > HEADER_BYTES_MAX:
+    splitter = ValueSplitter(READ_BYTES + HEADER_BYTES_MAX)
+    received = 0
+    while (header := splitter.next()) is None:
+        if received > HEADER_BYTES_MAX:
             raise WireError("header of a snapshot request is too large")
         data = await stream.read(READ_BYTES)
         if not data:
             raise WireError("EOF")
-        decoder.feed(data)
-        received += data
-    end = len(received) - decoder.buffered
-    return bytes(received[:end]), bytes(received[end:])
+        splitter.feed(data)
+        received += len(data)
+    unpack_small(header, HEADER_ITEMS_MAX)  # refuses long lists and deep nesting
+    return header, splitter.next_raw(received)
 
 
 async def _write(stream: Stream, data: bytes) -> None:

@@ -31,8 +31,16 @@ from proconsul.wire.memberlist import (
 )
 from proconsul.wire.memberlist_crypto import Keyring, sealed_bytes
 from proconsul.wire.memberlist_packet import COMPRESSED_HEAD
-from proconsul.wire.msgpack import FIXED_TEXTS, LENGTH_BYTES, as_text, as_uint, pack, raw
-from proconsul.wire.msgpack_stream import StreamDecoder
+from proconsul.wire.msgpack import (
+    FIXED_TEXTS,
+    LENGTH_BYTES,
+    as_text,
+    as_uint,
+    pack,
+    raw,
+    unpack_small,
+)
+from proconsul.wire.msgpack_stream import ValueSplitter
 
 STATE_BYTES_MAX = 20 << 20
 """The limit for a push/pull or user message on the wire (memberlist's own limit for encrypted ones)."""
@@ -132,7 +140,7 @@ class StreamReader:
         """How many compressed bytes are missing."""
         self._plain = memoryview(b"")
         """Decompressed bytes that the decoder has not got yet."""
-        self._decoder = StreamDecoder(_VALUE_BYTES_MAX, MAP_ITEMS_MAX)
+        self._decoder = ValueSplitter(_VALUE_BYTES_MAX)
         self._kind = -1
         self._received = self._expanded = self._decoded = self._rows = self._step_bytes = 0
         self._steps = self._message()
@@ -241,6 +249,8 @@ class StreamReader:
         else:
             raise WireError("compressed message holds no bytes")
         del self._buffer[:size]
+        # Otherwise a sender could stop before the end, and leave the expanded bytes in memory.
+        yield from self._need(self._left)
         self._lzw = lzw.Decompressor()
 
     def _refill(self) -> Steps[None]:
@@ -283,11 +293,9 @@ class StreamReader:
         return plain
 
     def _value(self) -> Steps[object]:
-        while True:
-            found, value = self._decoder.next()
-            if found:
-                return value
+        while (value := self._decoder.next()) is None:
             yield from self._refill()
+        return unpack_small(value, MAP_ITEMS_MAX)
 
     def _raw(self, size: int) -> Steps[bytes]:
         blob = io.BytesIO()

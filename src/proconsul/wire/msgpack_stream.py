@@ -137,6 +137,48 @@ class StreamDecoder:
         return data
 
 
+class ValueSplitter:
+    """Finds the ends of the values in a byte stream, without decoding them.
+
+    It is slower than `StreamDecoder`, but an unfinished value holds only its bytes, whatever lists and maps
+    they announce. `value_bytes_max` limits a value together with the bytes that are fed after it.
+    """
+
+    def __init__(self, value_bytes_max: int) -> None:
+        self._limit = value_bytes_max
+        self._unpacker = msgpack.Unpacker(read_size=_READ_BYTES)
+        self._pending = bytearray()
+        self._taken = 0
+        """The offset of `_pending` in the stream."""
+
+    def feed(self, data: bytes | memoryview) -> None:
+        """Adds bytes of the stream. Raises `WireError` if they exceed the limit."""
+        if len(self._pending) + len(data) > self._limit:
+            raise WireError(f"msgpack value larger than {self._limit} bytes")
+        self._unpacker.feed(data)
+        self._pending += data
+
+    def next(self) -> bytes | None:
+        """Returns the next encoded value, or None if more bytes are needed. Raises `WireError`."""
+        try:
+            self._unpacker.skip()
+        except msgpack.OutOfData:
+            return None
+        except ValueError as error:
+            raise WireError(f"malformed msgpack: {reason_of(error)}") from error
+        return self._take(self._unpacker.tell() - self._taken)
+
+    def next_raw(self, size_max: int) -> bytes:
+        """Returns up to `size_max` of the buffered bytes. Call it only between values."""
+        return self._take(len(self._unpacker.read_bytes(min(size_max, len(self._pending)))))
+
+    def _take(self, size: int) -> bytes:
+        data = bytes(self._pending[:size])
+        del self._pending[:size]
+        self._taken += size
+        return data
+
+
 def _wait_for(read: Callable[[], Any]) -> Steps[Any]:
     while True:
         try:

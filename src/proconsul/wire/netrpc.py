@@ -37,6 +37,8 @@ _NOT_CONTAINERS = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)}
 READ_BYTES = 8192
 PART_BYTES = 256 * 1024
 """A longer body is written apart from its header, and a response in parts of this size."""
+_REPARSED_BYTES_MAX = 4096
+"""So much of an unfinished message is parsed again with its next bytes, instead of keeping an unpacker."""
 _UNPACKER_BYTES = 49 * 1024
 """The memory of an unpacker with its first buffer."""
 
@@ -173,6 +175,11 @@ class _Splitter:
         if self._unpacker is not None:
             self._unpacker.feed(data)
 
+    def _drop_unpacker(self) -> None:
+        """Call it only while `_pending` begins with a header."""
+        self._unpacker = None
+        self._base = 0
+
     def _check_header(self, end: int) -> None:
         if end - self._base > self._header_bytes_max:
             raise WireError(f"RPC header is larger than {self._header_bytes_max} bytes")
@@ -193,6 +200,7 @@ class _Splitter:
         if (unpacker := self._unpacker) is None:
             unpacker = self._unpacker = self._new_unpacker()
             unpacker.feed(self._pending)
+        is_short = self._header is None and len(self._pending) <= _REPARSED_BYTES_MAX
         try:
             if self._header is None:
                 header = unpacker.unpack()
@@ -207,15 +215,19 @@ class _Splitter:
         except msgpack.OutOfData:
             if self._header is None:
                 self._check_header(self._base + len(self._pending))
-            else:
+            elif not is_short or len(self._pending) > self._body_max:
                 self._take_body(self._header, self._base + len(self._pending))
+                return None
+            if is_short:
+                self._header = None
+                self._drop_unpacker()
             return None
         except (ValueError, TypeError, OverflowError) as error:
             # FormatError, StackError (more than 1,024 levels) and exceeded limits are ValueErrors.
             raise WireError(f"malformed RPC message: {error or type(error).__name__}") from error
         self._take_body(self._header, unpacker.tell())
-        if not self._pending:
-            self._unpacker, self._base = None, 0
+        if len(self._pending) <= _REPARSED_BYTES_MAX:
+            self._drop_unpacker()
         pair = self._header, self._body.getvalue()
         self._header, self._body = None, io.BytesIO()
         return pair

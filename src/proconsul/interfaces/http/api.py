@@ -52,9 +52,10 @@ from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.reads.agent_cache.types import CacheType
 from proconsul.reads.exchange import announce_read
+from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
 from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
-from proconsul.runtime.clients import caller, client, set_if_changed
+from proconsul.runtime.clients import ANONYMOUS, caller, client, set_if_changed
 from proconsul.runtime.encoder import Chunks, Encoder
 from proconsul.runtime.scheduler import FairSemaphore, budget_s
 from proconsul.runtime.single_flight import SingleFlight
@@ -405,9 +406,19 @@ class HttpApi:
             log.warning(
                 "GET request has a non-empty body that will be ignored: path=%s", route.pattern
             )
+        if client.get() == ANONYMOUS and len(req.first("filter")) > UNPRIVILEGED_FILTER_CHARS_MAX:
+            return self._handle_long_filter(route, req)
         if len(request.body) > COUNTED_BYTES_MIN:
             return self._handle_large(route, req)
         return route.handler(self, req)
+
+    async def _handle_long_filter(self, route: Route, req: ApiRequest) -> Response:
+        """Checks the caller first, because some handlers compile the filter before a server sees it."""
+        token = self.token(req)
+        authorizer = await self.agent.access.authorizer(token)
+        if caller("", token, acls=True) == ANONYMOUS:
+            require_for_long_filter(authorizer)
+        return await self._handle_large(route, req)
 
     async def _handle_large(self, route: Route, req: ApiRequest) -> Response:
         """Answers a request with a large body, if its token may send it and there is memory to decode it."""

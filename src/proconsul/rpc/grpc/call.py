@@ -148,6 +148,8 @@ class GrpcCall:
         self.client = client.get()
         """The client that the handler has identified. Its share of time is used to read the requests."""
         self.task: asyncio.Task[None] | None = None
+        self.on_response: Callable[[], None] | None = None
+        """The session sets it, to learn of the first response."""
         self.inbox = Inbox(driver, stream_id, on_buffered)
         self._has_headers = False
 
@@ -215,6 +217,8 @@ class GrpcCall:
     def _send_headers(self) -> None:
         if not self._has_headers:
             self._has_headers = True
+            if self.on_response is not None:
+                self.on_response()
             self._driver.http2.send_headers(self._id, self._headers())
             self._driver.flush()
 

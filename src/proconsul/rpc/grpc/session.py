@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from h2 import events
+from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes
 
@@ -29,6 +30,8 @@ log = logging.getLogger("proconsul.rpc")
 
 KEEPALIVE_S = 45.0
 """By default, a peer gets a ping after this much silence, and is disconnected after twice as much."""
+PENDING_CALL_BYTES = 12 << 10
+"""The memory of a call that waits for its request, without its headers."""
 
 
 class GrpcSession:
@@ -43,8 +46,16 @@ class GrpcSession:
         *,
         keepalive_s: tuple[float, float] = (KEEPALIVE_S, KEEPALIVE_S),
         idle_s: float | None = None,
+        pending_max: int | None = None,
     ) -> None:
-        """`keepalive_s` is (interval, timeout) of pings. It closes after `idle_s` without a call."""
+        """`keepalive_s` is (interval, timeout) of pings. It closes after `idle_s` without a call.
+
+        At most `pending_max` calls may have neither ended their requests nor got a response.
+        Set it if `stream_slot` has no limit.
+        """
+        self._pending_max = pending_max
+        self._pending: set[int] = set()
+        """The streams that count against `pending_max`."""
         self._stream, self._limits = stream, limits
         self._idle_s, self._idle = idle_s, asyncio.timeout(idle_s)
         self._handle, self._stream_slot = handle, stream_slot
@@ -81,24 +92,39 @@ class GrpcSession:
                     call.inbox.feed(event.data, event.flow_controlled_length)
             case events.StreamEnded() if call:
                 call.inbox.feed(b"", 0, is_last=True)
+                self._end_pending(event.stream_id)
             case events.StreamReset() if call:
                 call.abort()
             case _:
                 pass
 
     def _begin(self, event: events.RequestReceived) -> None:
+        if self._pending_max is not None:
+            if len(self._pending) >= self._pending_max:
+                # gRPC's clients repeat a call that is refused in this way.
+                self._driver.http2.reset_stream(event.stream_id, ErrorCodes.REFUSED_STREAM)
+                return
+            self._pending.add(event.stream_id)
+            self._hold(PENDING_CALL_BYTES)
         # The first value of a repeated header counts, as in Consul.
         metadata = {k.decode("latin-1"): v.decode("latin-1") for k, v in reversed(event.headers)}
         call = self._calls[event.stream_id] = GrpcCall(
             self._driver, event.stream_id, self._stream.peer, metadata, self._limits, self._hold
         )
+        call.on_response = partial(self._end_pending, event.stream_id)
         self._close_at(None)
         size = sum(len(name) + len(value) + 128 for name, value in metadata.items())
         call.task = self._scope.spawn("call", self._run(call))
         call.task.add_done_callback(partial(self._end, event.stream_id, size))
         self._hold(size)
 
+    def _end_pending(self, stream_id: int) -> None:
+        if stream_id in self._pending:
+            self._pending.remove(stream_id)
+            self._hold(-PENDING_CALL_BYTES)
+
     def _end(self, stream_id: int, header_bytes: int, _task: object) -> None:
+        self._end_pending(stream_id)
         call = self._calls.pop(stream_id)
         call.task = None  # a cancelled task refers to the call, which would form a cycle
         self._hold(-header_bytes - len(call.inbox.unread))
