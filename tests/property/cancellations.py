@@ -73,6 +73,11 @@ class Canceller:
         try:
             result = await _cancelling(handler, caller, point)
         except asyncio.CancelledError:
+            # This handler ends with its commit, so the scenario checks its effect instead.
+            if variant[0] == "KVS.Apply":
+                self.cancelled[variant] = point + 1
+                outcome.set_result(True)
+                raise
             self.interrupted.append(f"{variant[0]} at await {point}")
             outcome.set_result(TimeoutError("the write was interrupted"))
             raise

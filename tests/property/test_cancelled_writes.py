@@ -7,6 +7,7 @@ fails the test until a step makes it succeed.
 from __future__ import annotations
 
 import base64
+import json
 from collections.abc import Iterator
 from itertools import count
 from typing import Any
@@ -71,8 +72,10 @@ def expiring_sessions(server: Machine, _name: str) -> None:
 
 def data(server: Machine, name: str) -> None:
     server.put(f"/v1/kv/{name}", b"1")
+    assert server.federation.until(lambda: server.http("GET", f"/v1/kv/{name}?raw"), 1).body == b"1"
     server.put("/v1/txn", [{"KV": {"Verb": "set", "Key": name}}])
     send(server, "DELETE", f"kv/{name}")
+    server.federation.until(lambda: server.http("GET", f"/v1/kv/{name}").status == 404, 1)
     service = {"Service": name, "Port": 80, "Connect": {"Native": True}}
     server.put("/v1/catalog/register", {"Node": name, "Address": "10.1.9.9", "Service": service})
     server.put("/v1/coordinate/update", {"Node": name, "Coord": {"Vec": [0] * 8}})
@@ -183,6 +186,15 @@ def machines(server: Machine, name: str) -> None:
     server.put(f"/v1/operator/machines/revoke?node=dc2/{name}&force")
 
 
+def lost_tokens(server: Machine, _name: str) -> None:
+    def accessor() -> str:
+        secret = json.loads((server.data / "machine-tokens.json").read_text())["secrets"]["dns"]
+        return server.get("/v1/acl/token/self", secret)["AccessorID"]
+
+    send(server, "DELETE", f"acl/token/{server.federation.until(accessor)}")
+    server.federation.until(accessor)
+
+
 def federation_settings(server: Machine, name: str) -> None:
     invitation = server.put("/v1/operator/federation/invitation", {"Datacenter": "dc2"})
     send(server, "DELETE", f"operator/federation/invitation/{invitation['ID']}")
@@ -252,7 +264,7 @@ def add_other_cluster(federation: Federation) -> None:
 
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
-    introductions, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
+    introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
 )  # fmt: skip
 
 
@@ -278,7 +290,8 @@ def test_every_write_is_completed_at_whichever_await_its_caller_is_cancelled(
             before = canceller.cancelled.total()
             step(server, next(names))
             assert not canceller.interrupted
-    assert not WRITES - canceller.succeeded, "add a step that makes these writes succeed"
+    missing = sorted(WRITES - canceller.succeeded)
+    assert not missing, f"add a step that makes these writes succeed: {missing}"
     assert not federation.journal.crashes
 
 

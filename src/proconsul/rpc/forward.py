@@ -6,7 +6,7 @@ that has applied all earlier commits. If another leader appears, calls to the ol
 A body is forwarded unchanged, unless this server has changed the request. `rpc.routing.outcome` decides
 what may be repeated.
 
-Once the handler of a write has begun, it runs to its end even if the caller is cancelled. A write that still
+Once the handler of a write has begun, cancelling its caller cannot leave it half done. A write that still
 waits for a leader is dropped with its caller, because it could overwrite newer ones.
 """
 
@@ -444,7 +444,7 @@ class Forwarder:
         limit_s = endpoint.cost.computing_s
         before = None if budget_s.get() == limit_s else budget_s.set(limit_s)
         try:
-            if method.is_read:
+            if not endpoint.is_shielded:
                 return await endpoint.handler(request, call)
             write = partial(endpoint.handler, request, call)
             return await self._shield.run(

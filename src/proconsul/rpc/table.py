@@ -182,6 +182,7 @@ class Endpoint:
         resolves: Callable[[RequestT], bool] | None = None,
         needs_token: bool = True,
         token_last: bool = False,
+        ends_with_commit: bool = False,
     ) -> None:
         self.method: Method = method
         self.cost = cost
@@ -196,6 +197,9 @@ class Endpoint:
         """False if every caller gets the same response, so that the token need not be resolved."""
         self.token_last = token_last
         """True if Consul reports other errors of the request before an unknown token."""
+        self.is_shielded = not (method.is_read or ends_with_commit)
+        """True if the handler runs in a task that outlives a cancelled caller. `ends_with_commit` saves a
+        frequent write that task, if its only effect is one command, which Raft applies atomically."""
 
 
 class EndpointTable:

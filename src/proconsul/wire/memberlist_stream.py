@@ -310,7 +310,11 @@ class StreamReader:
         user_size = _length(MessageKind.PUSH_PULL, head.get(b"UserStateLen"))
         rows = []
         for self._rows in range(1, nodes + 1):
-            rows.append(row_of((yield from self._value())))
+            fields = yield from self._value()
+            # An empty map has one byte, and its row would need a hundred.
+            if type(fields) is dict and not (b"Name" in fields and b"Addr" in fields):
+                raise WireError("push/pull: a node lacks its name or its address")
+            rows.append(row_of(fields))
             if not self._rows % _ROWS_PER_STEP:
                 yield
         user_state = (yield from self._raw(user_size)) if user_size else None

@@ -15,7 +15,7 @@ from proconsul.util.unsupported import RESOURCE_API
 DELTA_ADS = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 IDLE_S = 60.0
 """A connection without a stream is closed after this time. An Envoy always has a stream."""
-PENDING_CALLS_MAX = 100
+PENDING_CALLS_MAX = 250
 """The limit for a connection's calls that wait for a request, and so for the check of their token."""
 XDS_UNSENT_BYTES = 4 << 30
 """One change may concern all proxies, and each has at most one response of 4 MiB in flight."""

@@ -106,7 +106,7 @@ def key_value_store(context: ServerContext) -> Subsystem:
     context.store.on_lock_delay = lock_delays.begin
     kvs = Kvs(context, lock_delays)
     endpoints = [
-        Endpoint(methods.KVS_APPLY, Cost.WRITE, kvs.apply),
+        Endpoint(methods.KVS_APPLY, Cost.WRITE, kvs.apply, ends_with_commit=True),
         Endpoint(methods.KVS_GET, Cost.POINT, kvs.get),
         Endpoint(methods.KVS_LIST, Cost.ROWS, kvs.list),
         Endpoint(methods.KVS_LIST_KEYS, Cost.ROWS, kvs.list_keys),

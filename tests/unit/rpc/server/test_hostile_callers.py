@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 from typing_extensions import override
@@ -98,7 +99,7 @@ def test_the_header_of_a_request_is_small(missing: int) -> None:
         decoder.next()
 
 
-async def test_one_byte_of_a_message_counts_with_the_memory_of_its_decoder(
+async def test_a_long_unfinished_message_counts_with_the_memory_of_its_decoder(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(listener_module, "BUDGET", Budget(unfinished=MB, busy=MB))
@@ -111,6 +112,12 @@ async def test_one_byte_of_a_message_counts_with_the_memory_of_its_decoder(
         assert listener.shared.unfinished.total == 0, "blocking queries are not charged"
         for _ in range(30):
             await send_request(session, b"\x82")
+        await until(lambda: listener.shared.unfinished.total == 30)  # short ones keep no decoder
+        for _ in range(30):
+            with suppress(StreamError):
+                await send_request(
+                    session, encode_request("Test.Slow", 1, b"\xda\xff\xff" + bytes(5000))
+                )
         await until(lambda: session.closed)
         session.abort()
 
