@@ -21,6 +21,8 @@ from typing import Any
 
 import pytest
 
+from proconsul.domain.catalog.types import Node
+from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh.ca.stream_names import server_name
 from proconsul.mesh.dataplane.services import WATCH_SERVERS
 from proconsul.net import dns_server, http2
@@ -170,7 +172,6 @@ def excess(server: Machine, entrance: Entrance, attack: inputs.Input) -> str | N
     allowance = CONNECTION_BYTES + attack.streams * STREAM_BYTES + attack.queries * QUERY_BYTES
     ends = sorted({len(data) >> halvings for halvings in range(6)} | {0})
     sent = 0
-    gc.freeze()  # otherwise a collection would visit all objects of the test run
     tracemalloc.start()
     try:
         for start, end in pairwise(ends):
@@ -208,11 +209,11 @@ def running_server(*, is_managed: bool = False) -> Iterator[Machine]:
             )
             assert server.http("POST", "/v1/peering/token", {"PeerName": "other"}, ROOT)
         federation.sleep(2)
+        compile_filter("Node == a", Node)  # loads the compiler
         logging.disable()  # the simulation and pytest would keep every line
         try:
             yield server
         finally:
-            gc.unfreeze()
             logging.disable(logging.NOTSET)
 
 

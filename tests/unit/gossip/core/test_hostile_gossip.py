@@ -317,6 +317,6 @@ def test_a_large_stream_is_decrypted_with_one_key_in_each_step(version: int) -> 
 
 @pytest.mark.parametrize("compress", [False, True])
 def test_a_stream_is_read_in_steps_whatever_its_rows_contain(compress: bool) -> None:
-    row = pack({"Unknown": [[None] * 64] * 16})
+    row = pack({"Name": "a", "Addr": bytes(4), "Unknown": [[None] * 64] * 16})
     message = b"\x06" + pack({"Nodes": 500}) + row * 500
     assert read(StreamReader(), wrap_stream(message, compress=compress))[0] >= 8
