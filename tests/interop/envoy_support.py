@@ -27,9 +27,12 @@ from proconsul.cli.mesh.envoy.bootstrap import (
 )
 from proconsul.mesh.envoy.errors import UnknownProxyError
 from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
 from tests.support.control_plane import ControlPlane
+
+FROM_LOOPBACK = Sources(frozenset({"127.0.0.0/8"}), frozenset({"127.0.0.0/8"}))
 
 
 def envoy_binary() -> str:

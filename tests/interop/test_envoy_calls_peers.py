@@ -25,6 +25,7 @@ from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayService
 from proconsul.domain.mesh.virtual_ips import TAG, IndexedImplicitUpstreams
 from proconsul.mesh.envoy.resources import CLUSTER, ResourceSet
 from proconsul.mesh.proxycfg import imports
+from proconsul.mesh.proxycfg.host import Host
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing.ports import free_port
@@ -100,9 +101,9 @@ class Machine:
 
 
 @asynccontextmanager
-async def one_machine(folder: Path) -> AsyncIterator[Machine]:
+async def one_machine(folder: Path, host: Host | None = None) -> AsyncIterator[Machine]:
     async with TaskScope("proxies") as scope, AsyncExitStack() as stack:
-        yield Machine(Agent(scope, replace(ENVIRONMENT, address=HOST)), stack, folder)
+        yield Machine(Agent(scope, replace(ENVIRONMENT, address=HOST, host=host)), stack, folder)
 
 
 async def greeting(port: int, server_name: str = "", source: str = HOST) -> str:

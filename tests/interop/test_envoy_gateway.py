@@ -29,6 +29,7 @@ from proconsul.mesh.envoy.mesh_gateway import (
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
 from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
+    FROM_LOOPBACK,
     Client,
     EnvoyProcess,
     HandSource,
@@ -66,6 +67,7 @@ class World:
             domain="consul",
             trust_domain=TRUST,
             binds=(Bind("default", *self.gateways["dc1"]),),
+            sources=FROM_LOOPBACK,
             datacenters=(self.remote(),),
             wan_federation=True,
         )
@@ -78,6 +80,7 @@ class World:
             domain="consul",
             trust_domain=TRUST,
             binds=(Bind("default", *self.gateways["dc2"]),),
+            sources=FROM_LOOPBACK,
             servers=(LocalServer("Alpha", backend),),
             services=(LocalService("web", (backend,)),),
             wan_federation=True,

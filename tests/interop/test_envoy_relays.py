@@ -30,6 +30,7 @@ from proconsul.mesh.envoy.mesh_gateway import (
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
 from proconsul.testing.ports import free_port
 from tests.interop.envoy_support import (
+    FROM_LOOPBACK,
     Client,
     EnvoyProcess,
     HandSource,
@@ -71,6 +72,7 @@ class Triangle:
         snapshot = MeshGatewaySnapshot(
             name, "consul", TRUST, binds, tuple(others),
             (LocalServer("s", backend),), (LocalService("web", (backend,)),), True, banner=Banner.READY,
+            sources=FROM_LOOPBACK,
         )  # fmt: skip
         resources = mesh_gateway_resources(snapshot, Assembly())
         self.source.set(name, apply_options(resources, self.options, Assembly()))

@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from unicodedata import category
 from unittest.mock import patch
 
 from msgspec.structs import replace
@@ -37,7 +38,9 @@ SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SECRET = "classified"
 """It is part of everything that the peer must not learn, including the name of our other peer."""
 _STREAMS, _BURSTS = 5, 8
-_SMALL_LIMITS = {"SERVICES_MAX": 8, "INSTANCES_MAX": 16, "MEMORY_BYTES_MAX": 70_000}
+_SMALL_LIMITS = {"SERVICES_MAX": 8, "INSTANCES_MAX": 16}
+_BYTES_PER_INSTANCE = 4375
+"""With this much memory, either limit may be reached first."""
 _NATIVE = c.ServiceConnect(native=True)
 
 
@@ -150,7 +153,7 @@ class _History:
 
 async def _victim(index: int) -> Leader:
     """Returns a cluster with services, wildcard gateways and another peer."""
-    leader = await Leader(index).start()
+    leader = await Leader(index, max_import_bytes=r.INSTANCES_MAX * _BYTES_PER_INSTANCE).start()
     await leader.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
     await leader.write_entry("service-defaults", "legacy")
     listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}
@@ -194,12 +197,14 @@ def _check_imports(leader: Leader) -> None:
     t, catalog = leader.store.tables, leader.catalog()
     usage = run_to_completion(measure(catalog))
     assert usage.instances <= r.INSTANCES_MAX
-    assert usage.memory_bytes <= r.MEMORY_BYTES_MAX
+    assert usage.memory_bytes <= leader.context.config.peering.max_import_bytes
     assert len(catalog.service_names) <= r.SERVICES_MAX
     assert catalog.nodes.keys() == catalog.services.keys()
     ids = [service_id for rows in catalog.services.values() for service_id in rows]
     tags = [tag or "" for _, tag in catalog.service_tags]
-    names = (*catalog.nodes, *catalog.service_names, *catalog.service_addresses, *ids, *tags)
+    names = (*catalog.nodes, *catalog.service_names, *catalog.service_addresses)
+    assert all(name.isprintable() and len(name) <= r.ID_CHARS_MAX for name in ids)
+    assert all(category(char) != "Cc" for char in set("".join(tags)) - {"\t", "\n"})
     assert all(name.isprintable() and len(name) <= r.NAME_CHARS_MAX for name in names)
     indexed = {key.removeprefix("service.") for key in catalog.index if key.startswith("service.")}
     assert indexed == catalog.service_names.keys()

@@ -27,6 +27,7 @@ from tests.support.proxy_support import Servers, chain_of, sidecar_row
 
 M = TypeVar("M", bound=Message)
 GATEWAY = c.NodeService(c.MESH_GATEWAY, "gateway", "gateway", address="10.0.0.9", port=8443)
+EXPOSING = {c.META_WAN_FEDERATION: "1"}
 LOCAL_DB = "db.default.dc1.internal.t.consul"
 
 
@@ -74,12 +75,12 @@ class Importer:
         self.route("db")
         self.dial()
         self.run_servers("10.0.0.2")
-        machine = c.Node(node="machine", address="10.7.0.1")
+        machine = c.Node(node="machine", address="10.7.0.1", meta={"consul-network-segment": ""})
         servers.set(methods.CATALOG_LIST_NODES, c.IndexedNodes(nodes=[machine]))
 
     def register(self, *proxies: c.CheckServiceNode, gateway: c.NodeService = GATEWAY) -> None:
         """These become all local proxies, and the instances of `db`."""
-        dump, node = methods.INTERNAL_SERVICE_DUMP, c.Node(node="edge", address=gateway.address)
+        dump, node = methods.INTERNAL_SERVICE_DUMP, c.Node(node="edge", address="10.0.0.8")
         self.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=list(proxies)))
         self.servers.set(dump, c.ServiceDump(nodes=list(proxies)))
         self.servers.set(f"{dump} {c.INGRESS_GATEWAY}", c.ServiceDump())
@@ -90,6 +91,15 @@ class Importer:
         row = c.NodeService(service="consul", port=8300, meta={"grpc_tls_port": str(port)})
         rows = [c.CheckServiceNode(c.Node(node=host, address=host), row) for host in hosts]
         self.servers.set("consul.dc1", c.IndexedCheckServiceNodes(nodes=rows))
+
+    def federate(self, *gateways: tuple[str, int], **relays: Any) -> None:
+        """Sets the WAN addresses of dc2."""
+        rows = [
+            c.CheckServiceNode(c.Node(), replace(GATEWAY, address=host, port=port, meta=EXPOSING))
+            for host, port in gateways
+        ]
+        response = c.DatacenterIndexedCheckServiceNodes(datacenter_nodes={"dc2": rows}, **relays)
+        self.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, response)
 
     def peer(self, row: TrustBundle, *instances: c.CheckServiceNode) -> None:
         """Sets all data of a peer. A later peering is younger."""

@@ -46,14 +46,16 @@ Resource = tuple[str, str, bytes]
 class Leader:
     """A real `ServerContext`, whose commands are applied in order after `commit_s`."""
 
-    def __init__(self, index: int = 0, advertise: str = "10.0.0.1") -> None:
+    def __init__(self, index: int = 0, advertise: str = "10.0.0.1", **peering: int) -> None:
         self.fsm, self.index, self.commit_s = Fsm(), index, 0.0
         self.store = self.fsm.store
         self.log: list[bytes] = []
         self._in_order = asyncio.Lock()
         config = _config()
         config = changed(
-            config, addresses=replace(config.addresses, rpc_advertise=(advertise, 8300))
+            config,
+            addresses=replace(config.addresses, rpc_advertise=(advertise, 8300)),
+            peering=replace(config.peering, **peering),
         )
         servers = ServerSet("dc1", [Replica("s1", THIS_BUILD)])
         parts: Any = SimpleNamespace(

@@ -64,6 +64,8 @@ class Exporter:
         """The digest of each resource that the peer has."""
         self._is_list_outdated = True
         self._warnings = LogDeduplicator()
+        self.truncated: set[str] = set()
+        """The services of which the peer gets only a part, because they exceed one message."""
 
     @property
     def exported(self) -> list[str]:
@@ -151,6 +153,7 @@ class Exporter:
             for resource in _resources_of(old[0]):  # the peer deletes what the list lacks
                 self._outdated.pop(resource, None)
                 self._sent.pop(resource, None)
+                self.truncated.discard(resource[1])
         if export is not None:
             self._exports[key] = export
             self._outdated |= dict.fromkeys(_resources_of(export[0]))
@@ -187,6 +190,10 @@ class Exporter:
         else:
             rows = []
         encoded = yield from map_rows(sorted(rows, key=lambda row: row.is_critical), _encode)
+        if sum(map(len, encoded)) + _ITEM_OVERHEAD_BYTES * len(encoded) > r.RESOURCE_BYTES_MAX:
+            self.truncated.add(name)
+        else:
+            self.truncated.discard(name)
         return self._join(f"the service {name!r}", encoded)
 
     def _peer_meta(self, service: str, chain: ExportedChain) -> c.PeerMeta:

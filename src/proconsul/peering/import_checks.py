@@ -37,6 +37,8 @@ M = TypeVar("M", bound=Message)
 
 _CHECKS_MAX, _CHAIN_MAX = 64, 8
 _PORTS = range(65536)
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+"""Tags may have tabs and line feeds, because they often hold the rules of a load balancer."""
 _MESH_NAME = re.compile(r"[\w-][\w.-]*", re.ASCII)
 """These names appear in those of Envoy's resources."""
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)([\w-]{1,63}\.)*[a-z_][\w-]{0,62}\.?", re.ASCII | re.I)
@@ -104,14 +106,21 @@ def read_instance(payload: bytes, resource_id: str, sender: Sender) -> c.CheckSe
     return shared_instance(c.CheckServiceNode(node, service, row.checks))
 
 
-def is_plain(text: str) -> bool:
+def is_plain(text: str, chars_max: int = r.NAME_CHARS_MAX) -> bool:
     """Returns True for a name of a reasonable length, without control characters."""
-    return len(text) <= r.NAME_CHARS_MAX and text.isprintable()
+    return len(text) <= chars_max and text.isprintable()
 
 
 def _check_fields(node: c.Node, service: c.NodeService) -> None:
     for text in _names_in(node, service):
         require(is_plain(text), f"{shown(text)} is too long or has control characters")
+    for text in (service.id, service.proxy.destination_service_id):
+        require(
+            is_plain(text, r.ID_CHARS_MAX), f"{shown(text)} is too long or has control characters"
+        )
+    require(len(service.tags or ()) <= r.TAGS_MAX, f"an instance has more than {r.TAGS_MAX} tags")
+    if tag := next(filter(_CONTROL.search, service.tags or ()), ""):
+        raise DomainError(f"the tag {shown(tag)} has control characters")
     tagged = (service.tagged_addresses or {}).values()
     ports = (service.port, *(address.port for address in tagged))
     require(all(port in _PORTS for port in ports), "a port is out of range")
@@ -125,9 +134,8 @@ def _check_fields(node: c.Node, service: c.NodeService) -> None:
 
 
 def _names_in(node: c.Node, service: c.NodeService) -> Iterator[str]:
-    yield from (node.node, node.address, node.datacenter, service.id, service.address)
-    yield from (*(node.meta or ()), *(service.meta or ()), *(service.tags or ()))
-    yield service.proxy.destination_service_id
+    yield from (node.node, node.address, node.datacenter, service.address)
+    yield from (*(node.meta or ()), *(service.meta or ()))
     for locality in (node.locality, service.locality):
         yield from astuple(locality) if locality else ()
     for pair in (node.tagged_addresses or {}).items():

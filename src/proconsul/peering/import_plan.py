@@ -25,6 +25,8 @@ Change = list[TxnOp]
 _Row = c.Node | c.NodeService | None
 
 _ROW_BYTES, _ITEM_BYTES, _INDEXED_ITEM_BYTES = 1024, 128, 640
+_ID_COPIES = 4
+"""An instance's check and the keys of both repeat its ID."""
 _CHAR_BYTES = 4
 """One emoji makes Python use this many bytes for each character of a string."""
 
@@ -56,6 +58,7 @@ def _memory_bytes(row: _Row) -> int:
         shared = shared_service(row)
         indexed = len(shared.tags or ()) + len(shared.tagged_addresses or ())
         fixed = 2 * _ROW_BYTES + _INDEXED_ITEM_BYTES * indexed
+        fixed += _ID_COPIES * len(row.id) * (1 if row.id.isascii() else _CHAR_BYTES)
     size = size_of(shared)
     return fixed + _CHAR_BYTES * size.chars + _ITEM_BYTES * size.values
 
@@ -63,7 +66,8 @@ def _memory_bytes(row: _Row) -> int:
 class Plan:
     """The changes for one service. It updates `usage` as if they were applied."""
 
-    def __init__(self, catalog: Tables, peer: str, name: str, usage: Usage) -> None:
+    def __init__(self, catalog: Tables, peer: str, name: str, usage: Usage, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
         self._catalog, self._peer, self._key, self._usage = catalog, peer, go_lower(name), usage
         self.changes: list[Change] = []
         self.displaced: set[str] = set()
@@ -139,7 +143,7 @@ class Plan:
         growth = sum(map(_memory_bytes, new)) - sum(map(_memory_bytes, old))
         if is_new and usage.instances >= r.INSTANCES_MAX:
             return False
-        if growth > 0 and usage.memory_bytes + growth > r.MEMORY_BYTES_MAX:
+        if growth > 0 and usage.memory_bytes + growth > self._bytes_max:
             return False
         usage.instances += is_new
         usage.memory_bytes += growth

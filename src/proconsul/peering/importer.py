@@ -52,6 +52,7 @@ class Importer:
     def __init__(self, context: ServerContext, peering: p.Peering) -> None:
         self._context, self._store, self._name = context, context.store, peering.name
         self._log = ImportLog(context, peering)
+        self._bytes_max = context.config.peering.max_import_bytes
         self._usage: Usage | None = None
         """None until it is measured, and after a write of unknown outcome."""
         self.imported: list[str] = []
@@ -96,7 +97,8 @@ class Importer:
         if refused := await self._replace(name, rows):
             raise DomainError(
                 f"{refused} instances exceed the limits of {r.INSTANCES_MAX} instances and"
-                f" {r.MEMORY_BYTES_MAX >> 20} MiB for one peer: export less"
+                f" {self._bytes_max >> 20} MiB for one peer: export less, or for more memory raise"
+                " peering.max_import_bytes on the importer's servers"
             )
         require(not problem, problem)
 
@@ -137,7 +139,7 @@ class Importer:
             self._usage = measured
         usage, self._usage = self._usage, None
         async with _throttled():
-            plan = Plan(self._log.catalog, self._name, name, usage)
+            plan = Plan(self._log.catalog, self._name, name, usage, self._bytes_max)
             await run_steps(plan.replace_instances(rows), internal=True)
         await self._log.commit(plan.changes)
         changed = map(go_lower, {name, *plan.displaced})

@@ -138,6 +138,7 @@ class Session:
             await self._send(pb.ReplicationMessage(request=await self._replies.get()))
 
     async def _export(self) -> None:
+        self._record.truncated = self._exporter.truncated
         await self._exporter.run(self._send_resource)
 
     async def _send_resource(self, url: str, resource_id: str, payload: bytes) -> None:

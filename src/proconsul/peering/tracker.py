@@ -79,6 +79,8 @@ class StreamRecord:
     last_send_ns: int = 0
     imported: Collection[str] = ()
     exported: Collection[str] = ()
+    truncated: Collection[str] = ()
+    """The exported services that do not fit into a message. The exporter keeps this up to date."""
     failure: Failure | None = None
     """Why there is no stream. It is None while there is one, and before the first attempt."""
     refused_attempt: Failure | None = None

@@ -65,6 +65,10 @@ class PeeringSettings(SettingGroup, frozen=True):
     enabled: bool = True
     """On servers, allows peerings. Without it, their endpoints return an error and existing peerings have no
     stream. Their data stays, so delete them first."""
+    max_import_bytes: Annotated[
+        int, Setting(debug="", rule=positive("Remove it to get 128 MiB"))
+    ] = 128 << 20
+    """On servers, the limit for the estimated memory of one peer's catalog. Further instances are refused."""
 
 
 class Connect(SettingGroup, frozen=True):

@@ -22,7 +22,7 @@ from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 i
     SPIFFECertValidatorConfig,
 )
 
-from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET, ResourceSet
+from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET, ResourceSet
 from proconsul.net import tcp, trust
 from proconsul.net.buffer import StreamError
 from proconsul.net.tls import client_handshake, server_handshake
@@ -113,9 +113,13 @@ class Envoy:
     def _select(self, address: Address, *hello: Any) -> tuple[Any, dict[str, Any]]:
         """Returns the chain for a transport, a server name and protocols, and its filters by name."""
         chain = rules.select_chain(self._listeners[address], *hello)
-        return chain, {
-            entry.name.rpartition(".")[2]: rules.settings(entry) for entry in chain.filters
-        }
+        filters = {}
+        for entry in chain.filters:
+            if entry.HasField("config_discovery"):
+                filters["sources"] = rules.settings(self._get(FILTER, entry.name))
+            else:
+                filters[entry.name.rpartition(".")[2]] = rules.settings(entry)
+        return chain, filters
 
     async def _serve(self, stream: Any) -> None:
         try:
@@ -158,6 +162,9 @@ class Envoy:
             match kind:
                 case "sni_cluster":
                     cluster = server_name
+                case "sources":
+                    if not rules.admits(settings.rules, stream.peer.address[0], server_name):
+                        raise StreamError(f"RBAC denies {stream.peer.address[0]}")
                 case "rbac":
                     if not rules.allows(settings.rules, caller):
                         raise StreamError(f"RBAC denies {caller}")
@@ -187,15 +194,19 @@ class Envoy:
         port = target.port_at("tcp", address)
         if isinstance(envoy := port and getattr(port.process, "program", None), Envoy):
             with suppress(StreamError):
-                return envoy._respond(port.getsockname(), marks, name, trail)
+                return envoy._respond(host.address, port.getsockname(), marks, name, trail)
         return b""
 
-    def _respond(self, address: Address, marks: int, name: str, trail: Trail) -> bytes | None:
+    def _respond(
+        self, source: str, address: Address, marks: int, name: str, trail: Trail
+    ) -> bytes | None:
         is_transit = rules.expects_mark(self._listeners[address])
         if (marks := marks - is_transit) < 0:
             return b""
         trail = self._extend(trail, name, is_transit)
         _, filters = self._filters(address, *(_NOT_TLS if marks else ("tls", name, ())))
+        if "sources" in filters and not rules.admits(filters["sources"].rules, source, name):
+            return b""
         if "tcp_proxy" not in filters:
             return rules.response(filters)
         cluster = name if "sni_cluster" in filters else filters["tcp_proxy"].cluster

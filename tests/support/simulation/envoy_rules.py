@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import zlib
 from functools import lru_cache
+from ipaddress import ip_address, ip_network
 from typing import Any
 
 from envoy.config.core.v3.health_check_pb2 import UNHEALTHY
@@ -105,6 +106,23 @@ def allows(rules: Any, caller: str) -> bool:
     return any(_is_principal(entry, caller) for entry in principals) == (
         rules.action == rules.ALLOW
     )
+
+
+def admits(rules: Any, host: str, server_name: str) -> bool:
+    """Evaluates the RBAC filter by which a gateway knows its callers."""
+    assert rules.action == rules.ALLOW
+    return any(
+        any(entry.any or _is_in(host, entry.direct_remote_ip) for entry in policy.principals)
+        and any(
+            entry.any or matches(entry.requested_server_name, server_name)
+            for entry in policy.permissions
+        )
+        for policy in rules.policies.values()
+    )
+
+
+def _is_in(host: str, block: Any) -> bool:
+    return ip_address(host) in ip_network((block.address_prefix, block.prefix_len.value))
 
 
 def _is_principal(principal: Any, caller: str) -> bool:

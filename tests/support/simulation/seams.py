@@ -196,6 +196,9 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     def refuse(*args: object) -> None:
         raise AssertionError(f"a simulated process used a real socket: {args}")
 
+    def no_netlink(*_: object) -> None:
+        raise os_error(errno.EAFNOSUPPORT)
+
     def interfaces(process: Process) -> list[sockaddr.Interface]:
         return [sockaddr.Interface("lan", ipaddress.ip_address(process.host.address), True, 24)]
 
@@ -204,6 +207,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     _replace_defaults(patch, {id(real): sockaddr.interfaces})
     for module in ("definition", "services"):
         patch.setattr(f"proconsul.cli.machine.{module}.listeners", lambda _: [])
+    patch.setattr("proconsul.net.netlink._dump", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):
         _replace(patch, socket.socket, name, refuse)

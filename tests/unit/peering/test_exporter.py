@@ -248,3 +248,26 @@ async def test_our_importer_accepts_all_that_our_exporter_sends(peer: Peer) -> N
         await importer.apply(*resource)
     assert sorted(other.catalog("west").service_names) == ["db", "web", "web-sidecar-proxy"]
     assert other.store.tables.trust_bundles["west"].root_pems == [root("a")]
+
+
+@pytest.mark.parametrize(
+    ("count", "fields"),
+    [
+        (1, {"tags": ["t" * 600, "t" * 50_000, "rule=a\n\t&& b", "a\N{NO-BREAK SPACE}b"]}),
+        (1, {"id": "i" * 600}),
+        (1, {"meta": {f"{key:0128}": "v" * 512 for key in range(64)}}),
+        (1100, {"meta": {f"k{key}": "v" * 500 for key in range(10)}}),
+    ],
+)
+async def test_large_instances_and_services_arrive_whole(
+    peer: Peer, count: int, fields: dict[str, object]
+) -> None:
+    for number in range(count):
+        await peer.leader.register(instance("large", f"m{number}", **fields))
+    await peer.leader.export(east=["large"])
+    other = await Leader().start()
+    await (await other.importer()).apply(r.SERVICE_URL, "large", (await peer.news())["large"])
+    arrived = [
+        {key: getattr(row.service, key) for key in fields} for row in other.instances("large")
+    ]
+    assert arrived == [fields] * count

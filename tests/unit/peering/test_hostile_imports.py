@@ -69,7 +69,8 @@ REFUSED: dict[str, tuple[Resource, str]] = {
     "gateway": (service(instance("web", kind=c.MESH_GATEWAY)), "kind"),
     "sidecar by another name": (service(sidecar("db", service="web")), "kind"),
     "sidecar of another": (service(sidecar("web", proxy=c.ConnectProxyConfig("db"))), "another"),
-    "large instance": (service(instance("web", tags=["t" * 100] * 400)), "exceed the limit"),
+    "large instance": (service(instance("web", tags=["t" * 100] * 1400)), "exceed the limit"),
+    "many tags": (service(instance("web", tags=["t"] * (r.TAGS_MAX + 1))), "more than"),
     "large service": ((r.SERVICE_URL, "web", bytes(r.RESOURCE_BYTES_MAX + 1)), "exceed the limit"),
     "invalid UTF-8": ((r.SERVICE_LIST_URL, "", b"\n\x01\xff"), "malformed"),
     "our names": (service(sidecar("web", OURS)), "trust domain"),
@@ -193,13 +194,16 @@ def test_a_transaction_cannot_read_imported_rows_with_the_permissions_for_ours()
     [
         ("SERVICES_MAX", 3, "limit of 3 services"),
         ("INSTANCES_MAX", 7, "limits of 7 instances"),
-        ("MEMORY_BYTES_MAX", 20_000, "MiB for one peer"),
+        ("max_import_bytes", 20_000, "raise peering.max_import_bytes"),
     ],
 )
 async def test_a_limit_holds_across_streams(
     leader: Leader, monkeypatch: pytest.MonkeyPatch, limit: str, value: int, message: str
 ) -> None:
-    monkeypatch.setattr(r, limit, value)
+    if limit.isupper():
+        monkeypatch.setattr(r, limit, value)
+    else:
+        leader = await Leader(max_import_bytes=value).start()
 
     async def import_more() -> None:
         for name in "abcdefgh":

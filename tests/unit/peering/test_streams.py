@@ -13,16 +13,19 @@ from msgspec.structs import replace
 from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering import resources
 from proconsul.domain.peering import types as p
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream
 from proconsul.net.tcp_server import TcpServer
 from proconsul.peering import dialer as dialing
+from proconsul.peering.exporter import Exporter
 from proconsul.peering.tracker import Cause
 from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.testing.ports import free_port
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+from proconsul.util.steps import Steps
 from tests.support.peered_servers import RawPeer, Site, new_server, one_site, peered, sites
 from tests.support.server_support import LOOPBACK
 
@@ -188,3 +191,28 @@ async def test_a_used_token_and_an_unreachable_peer_are_told_apart(
         monkeypatch.setattr(dialing, "EXCHANGE_S", 0.2)
         with pytest.raises(DomainError, match=r"connection refused|no response"):
             await dialer.establish(await acceptor.token(f"{LOOPBACK}:{free_port()}"))
+
+
+async def test_a_resource_of_the_largest_size_passes_in_both_directions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def encode(_exporter: Exporter, name: str) -> Steps[bytes]:
+        yield
+        return bytes(resources.RESOURCE_BYTES_MAX if name == "web" else 0)
+
+    monkeypatch.setattr(Exporter, "_encode_service", encode)
+    async with peered() as both:
+        await asyncio.gather(*(site.export("web") for site in both))
+        await until(lambda: all(site.status.refused_exports for site in both))
+        assert all("malformed" in site.status.refused_exports["web"] for site in both)
+
+
+async def test_a_truncated_export_is_reported_until_it_fits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(resources, "RESOURCE_BYTES_MAX", 2000)
+    async with peered() as (site, _):
+        await site.export("web", tags=["t" * 2000])
+        await until(lambda: "web" in site.status.truncated)
+        await site.export("web")
+        await until(lambda: not site.status.truncated)

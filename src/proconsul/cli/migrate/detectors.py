@@ -139,6 +139,11 @@ def other_datacenters(findings: Findings) -> Iterator[str]:
     return (f"datacenter/{m.datacenter}" for m in findings.members if m.role == "remote server")
 
 
+def federated_gateways(findings: Findings) -> Iterable[str]:
+    gateways = services_where(lambda service: service.kind == MESH_GATEWAY)
+    return gateways(findings) if any(other_datacenters(findings)) else ()
+
+
 def small_quorum(findings: Findings) -> list[str]:
     servers = [f"server/{member.name}" for member in findings.members if member.role == "server"]
     return servers if len(servers) == 3 else []

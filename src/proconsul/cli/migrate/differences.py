@@ -190,7 +190,15 @@ DIFFERENCES = (
         "Clusters for failover have other names",
         d.entries_where("service-resolver", attrgetter("failover")),
     ),
-    Difference("A gateway's routes to peers accept only callers of its own datacenter", d.peerings),
+    Difference(
+        "A gateway leads to peers only from registered addresses or peering_source_cidrs",
+        d.peerings,
+    ),
+    Difference(
+        "A gateway leads to other datacenters only from registered addresses or federation_source_cidrs",
+        d.federated_gateways,
+    ),
+    Difference("A proxy connects to a TCP application only after the caller's handshake", _PROXIES),
     Difference(
         "A sidecar with envoy_public_listener_json accepts no calls of peers",
         d.with_peerings(

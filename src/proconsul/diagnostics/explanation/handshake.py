@@ -10,6 +10,8 @@ import ssl
 from enum import Enum, auto
 from typing import NamedTuple
 
+from proconsul.domain.federation.gateway_banner import Admission
+from proconsul.federation.transport.routes import is_refused
 from proconsul.net import trust
 from proconsul.net.buffer import StreamError
 from proconsul.net.tcp import ConnectError, connect
@@ -35,15 +37,19 @@ class Handshake(NamedTuple):
     address: Address
     server_name: str
     roots: str
+    leaves_datacenter: bool = False
+    """True if the address is that of our gateway, and the name is in another datacenter."""
 
 
 class Reach(Enum):
     """How far a handshake got."""
 
     NOT_CONNECTED = auto()
+    REFUSED = auto()
+    """Our gateway does not let this machine call other datacenters."""
     NOT_ANSWERED = auto()
     CLOSED = auto()
-    """A gateway closes if it has no route, and a TCP proxy if its application does not listen."""
+    """A gateway closes if it has no route, and a TCP proxy if its application has stopped listening."""
     BAD_CERTIFICATE = auto()
     VERIFIED = auto()
 
@@ -52,6 +58,16 @@ async def shake_hands(request: Handshake) -> tuple[Reach, str]:
     """Returns the outcome and the error's text. Raises OSError or ValueError for unusable roots or names."""
     context = await compute(_context, request.roots)
     deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
+    reach, error = await _attempt(request, context, deadline)
+    may_be_refused = reach is Reach.CLOSED and request.leaves_datacenter
+    if may_be_refused and await is_refused(request.address, Admission.PROXIES, deadline):
+        return Reach.REFUSED, error
+    return reach, error
+
+
+async def _attempt(
+    request: Handshake, context: ssl.SSLContext, deadline: float
+) -> tuple[Reach, str]:
     try:
         raw = await connect(request.address, deadline)
     except ConnectError as error:

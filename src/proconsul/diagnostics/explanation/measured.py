@@ -37,6 +37,7 @@ from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.overview.findings import Problem
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.mesh.envoy.names import service_sni
+from proconsul.mesh.proxycfg.address_rules import FEDERATION_SOURCES
 from proconsul.rpc import methods
 from proconsul.util.address import Address, host_port
 
@@ -231,7 +232,7 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     name = _server_name(facts, call.source, call.datacenter)
     hop = _dial(facts, Hop("source", call.datacenter), addresses, name, rows)
     # The call does not need this port, and an application that only calls does not listen behind it.
-    if hop and hop.cause not in ("", "not-connected", "connection-closed"):
+    if hop and hop.cause not in ("", "not-connected", "connection-closed", "caller-refused"):
         yield hop
 
 
@@ -262,7 +263,10 @@ def _dial(
     if not addresses or not roots or not roots.roots:
         return None
     pem = "\n".join(root.root_cert for root in roots.roots)
-    results = [(facts.handshake(Handshake(at, name, pem)), host_port(at)) for at in addresses]
+    exits = _gateways(facts, facts.home) if hop.datacenter != facts.home else []
+    results = [
+        (facts.handshake(Handshake(at, name, pem, at in exits)), host_port(at)) for at in addresses
+    ]
     if failed := next((found for found, _ in results if found.error), None):
         return failed.unknown_hop(hop)
     best, address = max(results, key=lambda result: result[0].response[0].value)
@@ -285,6 +289,16 @@ def _dial(
                 f"Start the proxy at {address}, allow TCP to it, or ask the caller's own agent."
             )
             return hop.unknown("not-connected", f"{facts.node} cannot connect: {error}", remedy)
+        case Reach.REFUSED:
+            reason = (
+                f"The gateway {address} leads only proxies and servers to other datacenters, and does"
+                f" not know the address from which {facts.node} connects."
+            )
+            remedy = (
+                "Ask the caller's own agent, or a server. If the caller connects through NAT or a second"
+                f" interface, list its network in {FEDERATION_SOURCES} in the gateway's proxy configuration."
+            )
+            return hop.unknown("caller-refused", reason, remedy)
         case Reach.NOT_ANSWERED | Reach.CLOSED:
             reason = f"No proxy answers a TLS handshake through {address}: {error}"
             remedy = f"If the proxy is down or hangs: {restart_sidecars(proxies)}."

@@ -17,6 +17,15 @@ ROUTE_NODE = f"route.{BANNER_NODE}"
 """With relays, a gateway routes it like a server's name. A relay answers it with `RELAY_PREFIX` and its
 datacenter, so the caller learns the route that Envoy has chosen. Either text may come as the `Server` header
 of an HTTP response."""
+ADMITTED = "caller admitted"
+
+
+class Admission(StrEnum):
+    """Server names to which a gateway responds with `ADMITTED`, if it takes the caller for one of these."""
+
+    ANYBODY = f"anybody.{BANNER_NODE}"
+    PROXIES = f"proxies.{BANNER_NODE}"
+    SERVERS = f"servers.{BANNER_NODE}"
 
 
 class Banner(StrEnum):

@@ -9,18 +9,20 @@ TRUST_BUNDLE_URL = f"{_TYPES}peering.PeeringTrustBundle"
 SERVER_ADDRESSES_URL = f"{_TYPES}peering.PeeringServerAddresses"
 """Only the dialer subscribes to this resource."""
 
-RESOURCE_BYTES_MAX = 4 << 20
-"""The limit for one encoded resource, in both directions. Consul's dialers accept messages of 8 MiB."""
-INSTANCE_BYTES_MAX = 32 << 10
-"""The limit for one encoded instance with its node."""
+RESOURCE_BYTES_MAX = (8 << 20) - (32 << 10)
+"""The limit for one encoded resource, in both directions. With its name, it fits into the messages of
+8 MiB that Consul's dialers accept."""
+INSTANCE_BYTES_MAX = 128 << 10
+"""The limit for one encoded instance with its node. Both can have 40 KiB of metadata."""
 NAME_CHARS_MAX = 512
-"""The limit for each imported name, ID, tag and address."""
+"""The limit for each imported name and address."""
+ID_CHARS_MAX = 4096
+TAGS_MAX = 8192
+"""The limit for one instance, since each tag is indexed. Only `INSTANCE_BYTES_MAX` limits their length."""
 
 SERVICES_MAX = 4000
 """The most names in a peer's catalog. A service in the mesh has two, because its sidecars have their own."""
 INSTANCES_MAX = 20_000
-MEMORY_BYTES_MAX = 128 << 20
-"""The limit for the estimated memory of a peer's catalog on each server."""
 
 ROOTS_MAX = 64
 BUNDLE_BYTES_MAX = 513 << 10

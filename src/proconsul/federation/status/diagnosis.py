@@ -32,6 +32,7 @@ from proconsul.federation.status.causes import Cause, Failure, Suspect, is_silen
 from proconsul.federation.status.faults import GatewayGroup, reissue, renew
 from proconsul.federation.status.probe import ProbeOutcome
 from proconsul.federation.transport.locator import Gateway, GatewaySource
+from proconsul.mesh.proxycfg.address_rules import FEDERATION_SOURCES
 from proconsul.rpc.dialer import DialStage
 
 _THEIR_CERTIFICATE = {Cause.EXPIRED, Cause.UNKNOWN_AUTHORITY, Cause.MISSING_NAME}
@@ -146,6 +147,8 @@ class Diagnosis:
             return failure
         # Without a route, a handshake may also end in a timeout, but the failure belongs to routing by SNI
         failure = replace(failure, hop=DialStage.SNI)
+        if outcome.is_refused:
+            return self._refused(failure, gateway)
         if stated := self.theirs.announced(outcome.banner) or registered_fault(self.theirs):
             return stated
         if outcome.banner:
@@ -164,6 +167,17 @@ class Diagnosis:
                 remedy=self.theirs.restart() + provided("it runs", look_there(name)),
             )
         return self._between_gateways(failure, gateway)
+
+    def _refused(self, failure: Failure, gateway: Gateway) -> Failure:
+        setting = f"list its network in {FEDERATION_SOURCES} in the gateway's proxy configuration"
+        return replace(
+            failure,
+            cause=Cause.GATEWAY_LACKS_ROUTE,
+            reason=f"the local gateway {gateway} refuses to lead {self.node} to other datacenters, because"
+            " it does not know the address from which that server connects",
+            remedy=provided("it connects through NAT or a second interface", investigate(setting))
+            + provided("it does not", investigate("read the log of the local gateway's agent")),
+        )
 
     def _rebuild(self, failure: Failure) -> Remedy:
         """`setup -from-snapshot` notices a retired signer only while another datacenter answers."""

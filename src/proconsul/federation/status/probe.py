@@ -17,18 +17,19 @@ from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
     ROUTE_NODE,
+    Admission,
     Banner,
     banner_node_at,
 )
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.causes import Cause, Failure, ProbeT, denied, failure_of
+from proconsul.federation.status.causes import Cause, Failure, ProbeT, denied, failure_of, is_silent
 from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
-from proconsul.federation.transport.locator import Gateway
-from proconsul.federation.transport.routes import read_banner
+from proconsul.federation.transport.locator import Gateway, GatewaySource
+from proconsul.federation.transport.routes import is_refused, read_banner
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -66,6 +67,8 @@ class ProbeOutcome(Struct, frozen=True):
     """How far the server's clock is ahead of ours; 0 if that is not known."""
     banner: Banner | None = None
     """The banner of the last gateway on the route."""
+    is_refused: bool = False
+    """True if our own gateway does not take our address for that of a server."""
 
     @property
     def is_ok(self) -> bool:
@@ -112,6 +115,11 @@ class FederationProber:
         ]
         outcome: ProbeOutcome
         outcome, banner = await run_concurrently("federation-status", calls)
+        is_closed = outcome.failure and is_silent(outcome.failure) and not outcome.failure.timed_out
+        if is_closed and not banner and gateway.source is GatewaySource.CATALOG:
+            async with self._slots:
+                if await is_refused(gateway.address, Admission.SERVERS, self._until(SILENT_S)):
+                    return replace(outcome, is_refused=True)
         return replace(outcome, banner=banner)
 
     async def ping_through(

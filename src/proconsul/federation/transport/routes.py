@@ -12,10 +12,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from proconsul.domain.federation.gateway_banner import (
+    ADMITTED,
     BANNER_NODE,
     BANNER_PREFIX,
     RELAY_PREFIX,
     ROUTE_NODE,
+    Admission,
     client_hello,
 )
 from proconsul.domain.federation.server_names import server_name
@@ -41,6 +43,17 @@ async def read_banner(gateway: Address, name: str, deadline: float) -> str:
             return bytes(await stream.read()).decode()
         finally:
             stream.abort()
+
+
+async def is_refused(gateway: Address, role: Admission, deadline: float) -> bool:
+    """Returns True if a gateway works, but does not let this machine's address call other datacenters."""
+
+    async def admits(name: Admission) -> bool:
+        with suppress(ProconsulError, OSError, ValueError):
+            return ADMITTED in await read_banner(gateway, name, deadline)
+        return False
+
+    return not await admits(role) and await admits(Admission.ANYBODY)
 
 
 async def next_hop(

@@ -166,4 +166,5 @@ class CatalogSource:
             exposed_checks=lambda _: (),
             wait_for_defaults=None,
             protected=self._environment.protected and machine,
+            host=None,
         )

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from envoy.config.listener.v3 import listener_components_pb2
@@ -15,18 +15,25 @@ from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from msgspec import structs
 
 from proconsul.domain.federation.gateway_banner import (
+    ADMITTED,
     BANNER_NODE,
     RELAY_PREFIX,
     ROUTE_NODE,
+    Admission,
     banner_node_at,
 )
 from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
 from proconsul.mesh.envoy import clusters, listeners, relays
-from proconsul.mesh.envoy.assembly import Part
+from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import encode
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.source_filters import Sources, guarded, source_filter
+
+PROXY_CALLERS = "mesh_gateway.datacenters.proxies"
+SERVER_CALLERS = "mesh_gateway.datacenters.servers"
+"""The names of the filters that admit callers, and the prefixes of their statistics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +53,24 @@ class GatewayRoute:
     check_name: str = ""
     """With relays: the server name by which Envoy checks the route."""
     has_transit: bool = False
+
+    @property
+    def is_public(self) -> bool:
+        """True if anybody may use this route to another datacenter, as for a spoke's first contact.
+
+        It must then lead only to addresses that pass the checks for that datacenter's banner.
+        """
+        return self.has_transit and self.for_servers
+
+
+def add_source_filters(
+    assembly: Assembly, routes: Iterable[GatewayRoute], sources: Sources
+) -> None:
+    """Adds the lists of callers to which `route_listeners` refers."""
+    if remote := [route for route in routes if route.is_remote]:
+        public = [route.cluster for route in remote if route.is_public]
+        assembly.add(PROXY_CALLERS, source_filter, PROXY_CALLERS, sources.of_services)
+        assembly.add(SERVER_CALLERS, source_filter, SERVER_CALLERS, sources.of_servers, public)
 
 
 def checked_priority(
@@ -72,7 +97,7 @@ def transit_resources(
         chains.append(
             _chain(name, route.server_names, relays.transit_limit(name), _forward(route, name))
         )
-        chains.append(_check_chain(route.check_name, name))
+        chains.append(_chain(route.check_name, [route.check_name], _forward_check(name)))
     if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
         chains.append(_chain("route", names, relays.reliable_banner(RELAY_PREFIX + datacenter)))
     yield from relays.transit_listener(binds, chains)
@@ -123,9 +148,9 @@ def route_listeners(
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
     chains = [_chain("services", [local_names], by_name, proxy), *exported[0], *to_peers]
     for route in routes:
-        chains.append(_chain(route.cluster, route.server_names, _forward(route, route.cluster)))
-        if route.for_servers and route.check_name:
-            chains.append(_check_chain(f"{ROUTE_NODE}.{route.cluster}", route.cluster))
+        chains += _route_chains(route)
+    if banner is not None and any(route.is_remote for route in routes):
+        chains += _admission_chains()
     if any(route.has_transit for route in routes):
         chains.append(relays.transit_chain())
     # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
@@ -135,7 +160,7 @@ def route_listeners(
     chains.append(_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
     if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:
         proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
-        chains.append(_chain("remote-banners", remote, by_name, proxy))
+        chains.append(_chain("remote-banners", remote, *guarded(PROXY_CALLERS, by_name, proxy)))
     if banner is not None:
         name, text = banner
         response = direct_response_pb2.Config(response={"inline_string": text})
@@ -150,6 +175,27 @@ def route_listeners(
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
 
 
+def _route_chains(route: GatewayRoute) -> Iterable[bytes]:
+    filters = [_forward(route, route.cluster)]
+    if route.is_remote:
+        filters = guarded(SERVER_CALLERS if route.for_servers else PROXY_CALLERS, *filters)
+    yield _chain(route.cluster, route.server_names, *filters)
+    if route.for_servers and route.check_name:
+        name = f"{ROUTE_NODE}.{route.cluster}"
+        yield _chain(name, [name], *guarded(SERVER_CALLERS, _forward_check(route.cluster)))
+
+
+def _admission_chains() -> Iterable[bytes]:
+    """Yields the chains by which a diagnosis learns whether the gateway refuses its address."""
+    response = relays.reliable_banner(ADMITTED)
+    for name, filters in (
+        (Admission.ANYBODY, [response]),
+        (Admission.PROXIES, guarded(PROXY_CALLERS, response)),
+        (Admission.SERVERS, guarded(SERVER_CALLERS, response)),
+    ):
+        yield _chain(name, [name], *filters)
+
+
 def _forward(route: GatewayRoute, cluster: str) -> Filter:
     attempts = (
         listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
@@ -159,10 +205,9 @@ def _forward(route: GatewayRoute, cluster: str) -> Filter:
     )
 
 
-def _check_chain(server_name: str, cluster: str) -> bytes:
+def _forward_check(cluster: str) -> Filter:
     """Forwards checks, so that they are neither logged nor counted as calls."""
-    proxy = listeners.tcp_filter(relays.CHECKS, cluster, listeners.SERVICE_ATTEMPTS_MAX)
-    return _chain(server_name, [server_name], proxy)
+    return listeners.tcp_filter(relays.CHECKS, cluster, listeners.SERVICE_ATTEMPTS_MAX)
 
 
 def _chain(

@@ -12,12 +12,14 @@ from collections.abc import Iterator
 
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
+from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.config.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
 )
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
+from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
@@ -31,7 +33,7 @@ from proconsul.mesh.envoy.balancing import balance_route
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.mesh.envoy.jwt import keys_cluster
-from proconsul.mesh.envoy.listeners import network_filter, tcp_filter
+from proconsul.mesh.envoy.listeners import connect_after_handshake, network_filter, tcp_filter
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.envoy.rbac import ServiceAccess, allowed_identities, rules
 from proconsul.mesh.envoy.resources import (
@@ -45,6 +47,7 @@ from proconsul.mesh.envoy.resources import (
 )
 
 _DIGEST_BYTES = 8
+_OUTAGE = "application-down"
 
 
 class Inbound(Struct, frozen=True):
@@ -122,6 +125,26 @@ def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
     return chains
 
 
+def add_outage_chain(listener: Listener, *, is_selected: bool) -> None:
+    """Adds a default chain that equals the first one, but connects before the handshake (ADR 48).
+
+    If the application is down, the handshake then fails, and the caller tries another instance. Envoy does
+    not backtrack in matching chains. So with `is_selected`, a chain that is more specific about the
+    transport but has no usable protocol sends our callers to the default chain, and no other chain changes.
+    """
+    chain = listener.default_filter_chain
+    chain.CopyFrom(listener.filter_chains[0])
+    chain.name = f"{_OUTAGE}~{chain.name}"
+    for proxy in edit_configs(chain.filters, TcpProxy):
+        proxy.ClearField("upstream_connect_mode")
+        proxy.ClearField("max_early_data_bytes")
+    if is_selected:
+        listener.filter_chains.add(
+            name=_OUTAGE,
+            filter_chain_match={"transport_protocol": "tls", "application_protocols": [_OUTAGE]},
+        )
+
+
 def connection_guard(access: ServiceAccess) -> Filter:
     """Returns the filter that closes connections unless they are allowed as a whole."""
     return _rbac_filter(rules(access.without_permissions()))
@@ -197,6 +220,7 @@ def _chains(
         proxy = tcp_filter(
             inbound.name, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
         )
+        connect_after_handshake([proxy])
     chains, size = [], 0
     for guard in guards:
         chains.append(_chain(inbound, guard, proxy))

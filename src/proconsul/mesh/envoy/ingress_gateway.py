@@ -28,7 +28,12 @@ from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import alpn_of
 from proconsul.mesh.envoy.http import http_filter, routes_resource
-from proconsul.mesh.envoy.listeners import Bind, new_listener, upstream_tcp_filter
+from proconsul.mesh.envoy.listeners import (
+    Bind,
+    connect_after_handshake,
+    new_listener,
+    upstream_tcp_filter,
+)
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource, digest_of, encode, pack
 from proconsul.mesh.envoy.routes import change_headers, virtual_host
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
@@ -131,6 +136,8 @@ def _listeners(
     else:  # a port for TCP has only one service
         name, socket = link.service.name, tls.accepting_external(gateway, secured, ())
         proxy = upstream_tcp_filter(name, services[0].chain)
+        if socket is not None:
+            connect_after_handshake([proxy])
         chains = [FilterChain(filters=[proxy], transport_socket=socket)]
     for chain in chains:
         chain.name = ",".join(sorted({service.peers for service in services} - {""}))

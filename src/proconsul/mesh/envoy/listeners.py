@@ -27,7 +27,7 @@ from proconsul.mesh.envoy.clusters import (
     socket_address,
 )
 from proconsul.mesh.envoy.names import entry_cluster, upstream_statistics
-from proconsul.mesh.envoy.resources import XdsResource, pack
+from proconsul.mesh.envoy.resources import XdsResource, edit_configs, pack
 from proconsul.util.address import is_ip
 
 REPEATED_BYTES_MAX = 16 << 20
@@ -150,6 +150,24 @@ def tcp_filter(
     if balancer and any(policy.source_ip for policy in balancer.hash_policies or ()):
         proxy.hash_policy.add(source_ip={})
     return network_filter("tcp_proxy", proxy)
+
+
+def connect_after_data(filters: Iterable[Filter]) -> None:
+    """Makes the TCP proxy among the filters connect only when the caller's first bytes have reached it."""
+    for proxy in edit_configs(filters, tcp_proxy_pb2.TcpProxy):
+        proxy.upstream_connect_mode = tcp_proxy_pb2.ON_DOWNSTREAM_DATA
+        proxy.max_early_data_bytes.value = BUFFER_BYTES_MAX
+
+
+def connect_after_handshake(filters: Iterable[Filter]) -> None:
+    """Makes the TCP proxy among the filters connect only after TLS is established, unless it has a mode.
+
+    Otherwise a ClientHello alone would hold a connection of the application (ADR 48).
+    """
+    for proxy in edit_configs(filters, tcp_proxy_pb2.TcpProxy):
+        if proxy.upstream_connect_mode == tcp_proxy_pb2.IMMEDIATE:
+            proxy.upstream_connect_mode = tcp_proxy_pb2.ON_DOWNSTREAM_TLS_HANDSHAKE
+            proxy.max_early_data_bytes.value = BUFFER_BYTES_MAX
 
 
 def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Filter:

@@ -28,6 +28,7 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.exported import Exports, add_exports
 from proconsul.mesh.envoy.gateway_routes import (
     GatewayRoute,
+    add_source_filters,
     checked_priority,
     route_clusters,
     route_listeners,
@@ -44,9 +45,11 @@ from proconsul.mesh.envoy.names import (
 from proconsul.mesh.envoy.peer_routes import PeerRoutes, add_peer_routes
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.source_filters import Sources
 
 SERVICE_CONNECT_TIMEOUT_S = 0.5
 """One round trip. After it, the next attempt can still succeed before the caller's sidecar gives up."""
+_NOBODY = Sources()
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -113,6 +116,8 @@ class MeshGatewaySnapshot:
     stream_servers: tuple[ClusterEndpoint, ...] | None = None
     """Where our servers accept the streams of cluster peers. It is None unless those pass the gateways."""
     peer_routes: PeerRoutes | None = None
+    sources: Sources = _NOBODY
+    """The callers of the routes to other datacenters."""
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -135,6 +140,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         exports=None,
         stream_servers=None,
         peer_routes=None,
+        sources=_NOBODY,
     )
     for shard, services in groupby(snapshot.services, attrgetter("shard")):
         assembly.share_group(f"the shard {shard}", shard, _add_services, list(services), settings)
@@ -142,6 +148,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
     name = server_sni(snapshot.datacenter, snapshot.domain, BANNER_NODE)
     is_free = name not in routes and is_valid_sni(name)
     banner = (name, snapshot.banner.value) if snapshot.banner and is_free else None
+    add_source_filters(assembly, routes.values(), snapshot.sources)
     exported = add_exports(assembly, snapshot.exports)
     to_peers = add_peer_routes(assembly, snapshot.peer_routes, snapshot.limits)
     assembly.add(
@@ -231,12 +238,12 @@ def _with_relays(
         for name in to.next_hops
     )
     node = f"{'servers' if route.for_servers else 'services'}.{BANNER_NODE}"
+    route = replace(route, has_transit=to.has_transit)
     return replace(
         route,
         endpoints=route.endpoints if to.name in to.next_hops else (),
-        detours=() if to.next_hops == (to.name,) else detours,
+        detours=() if to.next_hops == (to.name,) and not route.is_public else detours,
         check_name=server_sni(to.name, snapshot.domain, node),
-        has_transit=to.has_transit,
     )
 
 

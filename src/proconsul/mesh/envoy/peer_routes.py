@@ -1,32 +1,24 @@
 """The routes by which a mesh gateway leads to cluster peers, and leads their streams to our servers.
 
-A peer chooses the names and addresses of its routes. If it could also call them, it could reach any address
-through our gateway. So these routes accept only the addresses of our own callers (ADR 46). Those are in a
-filter that is a resource of its own (ECDS), so that a change closes no connection. Services that we export
-are not routed here.
+A peer chooses the names and addresses of its routes, so these accept only our own callers (ADR 46). Services
+that we export are not routed here.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import lru_cache
-from ipaddress import ip_network
 
-from envoy.config.core.v3.address_pb2 import CidrRange
-from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain
-from envoy.config.rbac.v3.rbac_pb2 import Policy
-from envoy.extensions.filters.network.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.network.sni_cluster.v3.sni_cluster_pb2 import SniCluster
-from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import ON_DOWNSTREAM_DATA, TcpProxy
 
 from proconsul.mesh.envoy import clusters, listeners
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.gateway_routes import GatewayRoute, route_clusters
-from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, edit_configs, encode, pack
+from proconsul.mesh.envoy.resources import encode
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.source_filters import Sources, guarded, source_filter
 
 Destinations = Mapping[str, tuple[ClusterEndpoint, ...]]
 """Addresses of peers by server name, which is also the name of the cluster."""
@@ -42,9 +34,7 @@ class PeerRoutes:
     """The imported services, by the trust domain of their peer."""
     servers: Destinations
     """The peers that our leader dials."""
-    proxy_sources: frozenset[str] = frozenset()
-    server_sources: frozenset[str] = frozenset()
-    """The callers of `services` and those of `servers`, as IP addresses or CIDR blocks."""
+    sources: Sources
 
 
 def add_peer_routes(
@@ -53,8 +43,8 @@ def add_peer_routes(
     """Adds the clusters that lead to peers, and returns the filter chains for the gateway's listeners."""
     if routes is None:
         return []
-    assembly.add(PROXY_CALLERS, _source_filter, PROXY_CALLERS, routes.proxy_sources)
-    assembly.add(SERVER_CALLERS, _source_filter, SERVER_CALLERS, routes.server_sources)
+    assembly.add(PROXY_CALLERS, source_filter, PROXY_CALLERS, routes.sources.of_services)
+    assembly.add(SERVER_CALLERS, source_filter, SERVER_CALLERS, routes.sources.of_servers)
     chains: list[bytes] = []
     for domain, services in sorted(routes.services.items()):
         assembly.share_group(f"the peer {domain}", domain, _add_services, services, limits)
@@ -95,32 +85,6 @@ def _services_chain(domain: str) -> bytes:
 
 
 def _chain(server_name: str, callers: str, *filters: Filter) -> bytes:
-    """RBAC decides when the first data arrives, so the proxy must not connect before that."""
-    guard = Filter(
-        name=callers,
-        config_discovery={"config_source": FROM_AGENT, "type_urls": [pack(RBAC()).type_url]},
-    )
-    chain = FilterChain(name=server_name, filters=[guard, *filters])
+    chain = FilterChain(name=server_name, filters=guarded(callers, *filters))
     chain.filter_chain_match.server_names.append(server_name)
-    for proxy in edit_configs(chain.filters, TcpProxy):
-        proxy.upstream_connect_mode = ON_DOWNSTREAM_DATA
-        proxy.max_early_data_bytes.value = clusters.BUFFER_BYTES_MAX
     return encode(chain)
-
-
-def _source_filter(name: str, sources: Iterable[str]) -> Part:
-    """Without sources, the filter refuses all callers."""
-    rbac = RBAC(stat_prefix=f"{name}.", rules={"action": "ALLOW"})
-    if principals := b"".join(map(_principal, sorted(sources))):
-        policy = rbac.rules.policies["callers"]
-        policy.permissions.add(any=True)
-        policy.MergeFromString(principals)
-    yield XdsResource.of(name, TypedExtensionConfig(name=name, typed_config=pack(rbac)))
-
-
-@lru_cache(maxsize=1 << 15)
-def _principal(source: str) -> bytes:
-    """Returns an encoded policy with one principal. Protobuf merges messages that are concatenated."""
-    network = ip_network(source)
-    block = CidrRange(address_prefix=str(network[0]), prefix_len={"value": network.prefixlen})
-    return encode(Policy(principals=[{"direct_remote_ip": block}]))

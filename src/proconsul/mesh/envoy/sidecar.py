@@ -28,10 +28,11 @@ from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route
-from proconsul.mesh.envoy.inbound import Inbound, caller_check, connection_guard
+from proconsul.mesh.envoy.inbound import Inbound, add_outage_chain, caller_check, connection_guard
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.listeners import (
     Bind,
+    connect_after_handshake,
     inspecting_listener,
     network_filter,
     new_listener,
@@ -80,6 +81,8 @@ class SidecarSnapshot(Struct, frozen=True):
     peers: tuple[tls.PeerTrust, ...] = ()
     """The cluster peers to which the service is exported."""
     datacenter: str = ""
+    is_application_down: bool | None = None
+    """None unless the agent watches the port of a TCP application."""
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -118,6 +121,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
             limit,
             is_balanced,
             snapshot.interception,
+            snapshot.is_application_down,
         )
     for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
@@ -232,6 +236,7 @@ def _public_listener(
     connections_max: int | None,
     is_balanced: bool,
     interception: Interception | None,
+    is_application_down: bool | None,
 ) -> Part:
     listener = inspecting_listener(bind, chains)
     if interception and 0 < interception.port < 65536 and interception.port != bind.port:
@@ -242,6 +247,8 @@ def _public_listener(
         )
         for chain in listener.filter_chains:
             chain.filters.insert(0, network_filter("connection_limit", limit))
+    if is_application_down is not None:
+        add_outage_chain(listener, is_selected=is_application_down)
     if is_balanced:
         listener.connection_balance_config.exact_balance.SetInParent()
     yield with_keyless_fallback(XdsResource.of(bind.listener, listener))
@@ -259,6 +266,7 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
     if len(chains) * (guard.ByteSize() + socket.ByteSize()) > RESOURCE_BYTES_MAX:
         raise ResourceTooLargeError
     for chain in chains:
+        connect_after_handshake(chain.filters)
         chain.filters.insert(0, guard)
         chain.transport_socket.CopyFrom(socket)
     yield XdsResource.of(listener.name, listener)

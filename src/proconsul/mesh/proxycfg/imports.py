@@ -27,6 +27,7 @@ from proconsul.domain.peering.trust import bundle_problem
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.registrations import endpoints_of
 from proconsul.mesh.envoy.tls import PeerTrust
+from proconsul.mesh.proxycfg.address_rules import PEERING_DESTINATIONS
 from proconsul.mesh.proxycfg.callers import WITHOUT_PEERING
 from proconsul.mesh.proxycfg.fetch import UNKNOWN_KIND_S
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -221,5 +222,8 @@ def reachable(
     }
     if first := min(refused, default=None):  # one line, since the peer decides how many there are
         part = f"the address {host_port((first.host, first.port))} of the peer {peer}"
-        inputs.leave_out(part, "it is local to us, so the peer has to advertise another one")
+        reason = "it is local to us, so the peer has to advertise another one"
+        if is_ours(first):
+            reason += f", unless you list a shared host in {PEERING_DESTINATIONS}"
+        inputs.leave_out(part, reason)
     return tuple(row for row in endpoints if row not in refused)

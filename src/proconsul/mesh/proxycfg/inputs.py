@@ -45,8 +45,8 @@ class ProxyInputs:
         self._served: dict[str, Any] | None = None
         """The sections of the last run that had a result; None before the first."""
         self._derived: dict[Hashable, tuple[Any, Any]] = {}
-        self._present: frozenset[str] = frozenset()
-        self._lingering: dict[str, asyncio.TimerHandle] = {}
+        self._present: dict[str, frozenset[str]] = {}
+        self._lingering: dict[str, dict[str, asyncio.TimerHandle]] = {}
         self.problems: list[str] = []
         """What the last run has left out, and why."""
         self.is_token_unknown = False
@@ -111,24 +111,24 @@ class ProxyInputs:
         self._derived[function, slot] = arguments, value
         return value
 
-    def linger(self, members: frozenset[str], duration_s: float) -> frozenset[str]:
+    def linger(self, name: str, members: frozenset[str], duration_s: float) -> frozenset[str]:
         """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`.
 
-        A proxy has only one such set. It is kept in memory, so a restart of the agent forgets it.
+        `name` tells the sets of a proxy apart. A restart of the agent forgets them.
         """
+        timers = self._lingering.setdefault(name, {})
 
         def expire(member: str) -> None:
-            del self._lingering[member]
+            del timers[member]
             self.changed.set()
 
-        for member in members & self._lingering.keys():
-            self._lingering.pop(member).cancel()
-        for member in self._present - members:
-            self._lingering[member] = asyncio.get_running_loop().call_later(
-                duration_s, expire, member
-            )
-        self._present = members
-        return members.union(self._lingering)
+        if (before := self._present.get(name, frozenset())) is not members:
+            for member in members.intersection(timers):
+                timers.pop(member).cancel()
+            for member in before - members:
+                timers[member] = asyncio.get_running_loop().call_later(duration_s, expire, member)
+            self._present[name] = members
+        return members.union(timers) if timers else members
 
     @contextmanager
     def section(self, name: str) -> Iterator[SnapshotSection]:
@@ -176,7 +176,8 @@ class ProxyInputs:
 
     def close(self) -> None:
         """Stops all queries that no other proxy needs."""
-        for timer in self._lingering.values():
-            timer.cancel()
+        for timers in self._lingering.values():
+            for timer in timers.values():
+                timer.cancel()
         while self._listening:
             self._queries.leave(self._listening.popitem()[0], self.changed)

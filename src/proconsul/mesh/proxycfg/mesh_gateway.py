@@ -35,6 +35,7 @@ from proconsul.mesh.envoy.registrations import (
     is_dns_logical,
 )
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.destinations import (
     GATEWAYS,
@@ -53,6 +54,7 @@ from proconsul.mesh.proxycfg.mesh_instances import (
     mesh_instances,
     shard_of,
 )
+from proconsul.mesh.proxycfg.own_addresses import federation_sources
 from proconsul.mesh.proxycfg.peer_routes import collect_peer_routes, stream_servers
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
@@ -86,6 +88,7 @@ def mesh_gateway_snapshot(
     exports = yield from collect_exports(inputs, gateway.service, agent.datacenter, trust, services)
     with inputs.section("the routes to peers") as to_peers:
         to_peers.value = yield from collect_peer_routes(gateway, agent, trust, permitted, inputs)
+    sources = (yield from federation_sources(gateway, agent, inputs)) if datacenters else Sources()
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     return MeshGatewaySnapshot(
         datacenter=agent.datacenter,
@@ -102,6 +105,7 @@ def mesh_gateway_snapshot(
         exports=exports,
         stream_servers=stream_servers(servers, inputs),
         peer_routes=to_peers.value,
+        sources=sources,
     )
 
 

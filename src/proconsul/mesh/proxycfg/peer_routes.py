@@ -25,8 +25,10 @@ from proconsul.domain.peering.types import Peering
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import LocalServer
 from proconsul.mesh.envoy.peer_routes import Destinations, PeerRoutes
+from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.envoy.tls import Trust
 from proconsul.mesh.proxycfg import fetch, imports, own_addresses
+from proconsul.mesh.proxycfg.address_rules import PEERING_SOURCES
 from proconsul.mesh.proxycfg.callers import calling_peers
 from proconsul.mesh.proxycfg.destinations import GATEWAYS, DestinationFilter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
@@ -119,11 +121,14 @@ def collect_peer_routes(
     dialed = mesh and mesh.peers_through_gateways and inputs.get(dialed_peers, gateway.service)
     if not (peers or dialed):
         return None
-    own = yield from own_addresses.own_addresses(inputs, gateway.address or agent.address)
+    own = yield from own_addresses.own_addresses(gateway, inputs)
+
+    def is_ours(endpoint: ClusterEndpoint) -> bool:
+        return own.includes(endpoint.host, endpoint.port, endpoint.name)
 
     def usable(peer: str, found: dict[str, Endpoints]) -> dict[str, Endpoints]:
         listed = {row for endpoints in found.values() for row in endpoints}
-        outside = imports.reachable(peer, listed, agent.address, inputs, own.includes)
+        outside = imports.reachable(peer, listed, agent.address, inputs, is_ours)
         allowed = set(permitted(GATEWAYS, outside))
         return {name: tuple(filter(allowed.__contains__, rows)) for name, rows in found.items()}
 
@@ -131,15 +136,12 @@ def collect_peer_routes(
     for peer in peers:
         _add_imported(services, peer.name, peer.domain, usable, inputs)
         yield
-    # Servers may use the routes to services, too, for the handshake of `mesh why`.
-    servers = own_addresses.sources_of(row.endpoint.host for row in inputs.get(fetch.servers) or ())
-    configured = own_addresses.configured_sources(gateway, inputs)
-    return PeerRoutes(
-        services,
-        _servers(dialed or (), domains, usable, inputs),
-        (own.proxy_sources | servers) if configured is None else configured,
-        servers if configured is None else configured,
-    )
+    configured = own_addresses.configured_networks(gateway, PEERING_SOURCES, inputs)
+    if configured is None:
+        sources = yield from own_addresses.own_sources(gateway, agent, inputs)
+    else:
+        sources = Sources(configured, configured)
+    return PeerRoutes(services, _servers(dialed or (), domains, usable, inputs), sources)
 
 
 def _add_imported(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.mesh.admin_ports import HARMLESS_PATHS
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
@@ -80,7 +81,19 @@ def sidecar_snapshot(
         application_socket=proxy.local_service_socket_path or "",
         peers=peers,
         datacenter=agent.datacenter,
+        is_application_down=_is_application_down(sidecar, protocol, agent, inputs),
     )
+
+
+def _is_application_down(
+    sidecar: NodeService, protocol: str, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> bool | None:
+    """Returns None unless the application has a TCP port on this machine. HTTP callers retry anyway."""
+    proxy = sidecar.proxy
+    is_local = proxy.local_service_address in ("", LOOPBACK, "::1", "localhost", agent.address)
+    if agent.host and is_local and proxy.local_service_port and protocol not in HTTP_PROTOCOLS:
+        return agent.host.has_stopped(proxy.local_service_port, inputs)
+    return None
 
 
 def _local_targets(

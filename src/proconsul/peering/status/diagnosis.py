@@ -36,6 +36,7 @@ def diagnose(local: LocalSide, connection: Connection, trust: Trust, services: S
     peering, stream = connection.peering, connection.stream or StreamReport()
     problems = list(filter(None, [stream_problem(local, connection)]))
     if peering.is_live:
+        problems += filter(None, [services.route_problem])
         problems += _of_trust(local, peering.name, trust, stream)
         problems += _of_refusals(peering.name, stream)
         problems += _of_exports(local, peering.name, services)
@@ -122,6 +123,12 @@ def _of_refusals(peer: str, stream: StreamReport) -> Iterator[PeerProblem]:
         yield Finding.IMPORT_REFUSED.problem(
             f"we refuse what the peer sends for {_refusals(stream.refused_imports)}",
             investigate(f"the peer {peer} has to correct this, or export less"),
+        )
+    if stream.truncated:
+        yield Finding.EXPORT_TRUNCATED.problem(
+            f"the peer gets only some instances of {listed(stream.truncated)}, because the protocol"
+            " allows 8 MiB for one service",
+            investigate("split the service, or shorten its tags and metadata"),
         )
     if stream.refused_exports:
         yield Finding.EXPORT_REFUSED.problem(

@@ -19,6 +19,7 @@ from proconsul.domain.peering.imported_names import ImportedNames, imported_name
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
+from proconsul.peering.status.report import PeerProblem
 from proconsul.peering.tracker import Failure, StreamRecord
 from proconsul.pki.certificates import facts_of
 from proconsul.state.export_graph import chain_problem, routed_names
@@ -57,6 +58,7 @@ class StreamReport(ReportRecord, frozen=True):
     refused_imports: tuple[tuple[str, str], ...] = ()
     refused_exports: tuple[tuple[str, str], ...] = ()
     """Sorted pairs of a resource and the reason."""
+    truncated: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, record: StreamRecord, *, is_quiet: bool) -> Self:
@@ -69,7 +71,10 @@ class StreamReport(ReportRecord, frozen=True):
             sorted(record.refused_imports.items()),
             sorted(record.refused_exports.items()),
         )
-        return cls(*state, *failures, tuple(record.imported), tuple(imports), tuple(exports))
+        truncated = tuple(sorted(record.truncated))
+        return cls(
+            *state, *failures, tuple(record.imported), tuple(imports), tuple(exports), truncated
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +118,8 @@ class Services:
     """The targets of `in_mesh` that no service of the peer may call."""
     unexported: list[str] = field(default_factory=list)
     """Our services that have an intention for the peer, but to which no export leads."""
+    route_problem: PeerProblem | None = None
+    """Set if our gateways refuse an address of the peer."""
 
 
 def read_local_side(store: Store, datacenter: str, now_s: float) -> LocalSide:

@@ -71,6 +71,9 @@ class Finding(StrEnum):
     BAD_CHAIN = "chain-not-exportable", SERVICES
     IMPORT_REFUSED = "import-refused", SERVICES
     EXPORT_REFUSED = "export-refused", SERVICES
+    EXPORT_TRUNCATED = "export-truncated", SERVICES
+    ADDRESS_REFUSED = "address-refused", SERVICES
+    ADDRESS_SHARED = "address-shared", SERVICES, DEGRADED
     ONLY_DISCOVERY = "no-mesh-endpoints", SERVICES, DEGRADED
     NOT_EXPORTED = "not-exported", SERVICES, DEGRADED
     NO_INTENTION = "no-intention", SERVICES, DEGRADED

@@ -26,6 +26,7 @@ from proconsul.domain.peering.types import ACTIVE
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose, same_identities, unknown_peers
 from proconsul.peering.status.report import Finding, PeeringReport
+from proconsul.peering.status.routes import read_gateway_rules, route_problem
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import HopError
@@ -142,11 +143,13 @@ class PeeringReporter:
         reader = facts.ServiceReader(store, here, authorizer, default_allows=default_allows)
         if peerings := store.peerings.all().value:
             local, called = self.local_side(), (yield from reader.called())
+            gateways = yield from read_gateway_rules(store)
             for peering in peerings:
                 connection = facts.read_connection(store, peering, streams.get(peering.id))
                 services = yield from reader.read(
                     connection, called.get(go_lower(peering.name), set())
                 )
+                services.route_problem = yield from route_problem(store, peering, gateways)
                 dialed = peering.peer_server_name.lower() if peering.is_live else ""
                 names[peering.name] = {dialed, *services.mesh_names} - {""}
                 trust = facts.read_trust(store, peering.name)

@@ -30,10 +30,11 @@ def wait_for_route(
     """Waits until all gateways of `source` dial `hop` for `destination`. It needs relays, but no agent."""
     hello = client_hello(server_name(destination, "consul", ROUTE_NODE))
     wanted = BANNER_PREFIX if hop == destination else f"{RELAY_PREFIX}{hop}\r"
+    server = world.servers(source)[0]
 
     def check() -> None:
         for gateway in world.gateways(source):
-            with world.network.connect(gateway, (gateway.lan, GATEWAY_PORT), 1.0) as connection:
+            with world.network.connect(server, (gateway.lan, GATEWAY_PORT), 1.0) as connection:
                 connection.sendall(hello)
                 if f"server: {wanted}".encode() not in (banner := connection.recv(4096)):
                     raise Missing(f"{gateway.label} got {banner!r}")

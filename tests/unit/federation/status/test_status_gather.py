@@ -17,7 +17,7 @@ from proconsul.cli.reports import decode_report
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
-from proconsul.domain.federation.gateway_banner import Banner, banner_node_at
+from proconsul.domain.federation.gateway_banner import ADMITTED, Admission, Banner, banner_node_at
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import probe as status_probe
@@ -307,6 +307,22 @@ async def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAutho
             "consul", w.looker.dialer, connect, soon(50), lambda _: False
         )
         assert (await prober.ping_through(w.looker.locator.known("dc2")[0], "dc2")).is_ok
+
+
+async def test_a_gateway_that_refuses_our_address_needs_a_setting(
+    authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admitted = set(Admission)
+
+    async def read_banner(_gateway: Address, name: str, _deadline: float) -> str:
+        return ADMITTED if name in admitted else ""
+
+    monkeypatch.setattr("proconsul.federation.transport.routes.read_banner", read_banner)
+    async with world(authority) as w:
+        w.local.routes = {"server.dc1.consul": w.home_at}
+        assert "federation_source_cidrs" not in (await w.row())["Remedy"]
+        admitted.remove(Admission.SERVERS)
+        assert "federation_source_cidrs" in (await w.row())["Remedy"]
 
 
 async def test_local_gateway_up_but_without_any_route(authority: TestAuthority) -> None:

@@ -74,7 +74,9 @@ def server_names(resources: ResourceSet) -> dict[str, str]:
     """Server name -> cluster, of the first listener."""
     listener = next(iter(decoded(resources)["listeners"].values()))
     return {
-        name: chain["filters"][0]["typed_config"].get("cluster", BY_NAME)
+        name: next(row["typed_config"] for row in chain["filters"] if "typed_config" in row).get(
+            "cluster", BY_NAME
+        )
         for chain in listener.get("filter_chains", ())
         if "application_protocols" not in chain["filter_chain_match"]
         for name in chain["filter_chain_match"]["server_names"]

@@ -78,12 +78,12 @@ async def test_a_proxy_may_call_from_its_own_address_or_that_of_its_node(
 async def test_a_node_of_kubernetes_may_call_only_a_gateway_on_the_network_of_the_hosts(
     gateway_node: str, expected: list[str]
 ) -> None:
-    machines = c.IndexedNodes(nodes=[c.Node(node="of-gateway", address=gateway_node)])
     gateway = replace(GATEWAY, tagged_addresses={"wan": c.ServiceAddress(gateway_node, 30443)})
     async with serving(gateway) as cluster:
         pod = proxy_at("10.1.0.1", "10.244.0.7", **{"synthetic-node": "true"})
         cluster.register(pod, gateway=gateway)
-        cluster.servers.set(methods.CATALOG_LIST_NODES, machines)
+        own = c.ServiceDump(nodes=[c.CheckServiceNode(c.Node(address=gateway_node), gateway)])
+        cluster.servers.set(f"{methods.INTERNAL_SERVICE_DUMP} {c.MESH_GATEWAY}", own)
         await asyncio.sleep(GRACE_S + 1)
         assert sources(await cluster.resources(), EAST) == [SERVER, *expected]
 
@@ -140,6 +140,26 @@ async def test_no_route_to_a_peer_leads_back_into_our_datacenter(host: str, port
         cluster.dial((EAST_SERVERS, ["198.51.100.1:8443", f"[{host}]:{port}", "no port"]))
         found = await cluster.resources()
     assert addresses(found, EAST_DB) == addresses(found, EAST_SERVERS) == ["198.51.100.1:8443"]
+
+
+@pytest.mark.parametrize(
+    ("meta", "shared", "is_routed"),
+    [
+        (None, [], True),
+        ({"external-node": "true"}, [], True),
+        ({"synthetic-node": "true"}, [], False),
+        ({"consul-network-segment": ""}, ["198.51.101.0/24"], False),
+        ({"consul-network-segment": ""}, ["198.51.100.0/24"], True),
+    ],
+)
+async def test_a_peer_may_be_at_an_external_node_or_on_a_listed_host(
+    meta: dict[str, str] | None, shared: list[str], is_routed: bool
+) -> None:
+    proxy = c.ConnectProxyConfig(config={"peering_destination_cidrs": shared})
+    async with serving(replace(GATEWAY, proxy=proxy)) as cluster:
+        node = c.Node(address="198.51.100.1", meta=meta)
+        cluster.servers.set(methods.CATALOG_LIST_NODES, c.IndexedNodes(nodes=[node]))
+        assert bool(addresses(await cluster.resources(), EAST_DB)) == is_routed
 
 
 async def test_streams_pass_gateways_only_if_the_mesh_entry_says_so() -> None:

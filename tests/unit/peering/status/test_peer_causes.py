@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
 from proconsul.cli.machine.inspection import peer_finding
+from proconsul.cli.migrate.findings import Findings
+from proconsul.cli.migrate.peerings import check_peerings
 from proconsul.domain.base import raw_time
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
@@ -24,7 +26,7 @@ from proconsul.peering.status.diagnosis import diagnose
 from proconsul.peering.status.report import Finding, PeeringReport
 from proconsul.peering.tracker import Cause, PeerError, note_outcome
 from proconsul.rpc import methods
-from tests.support.endpoint_support import authorizer_for
+from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.peer_status_support import DOMAIN, PEER_ROOT, Peered
 from tests.support.why_support import CLUSTER, NOW, certificate, to_api
 
@@ -291,3 +293,29 @@ def test_a_status_without_peers_does_not_mention_them() -> None:
 def test_the_runbook_explains_every_cause() -> None:
     page = Path(__file__).parents[4] / "docs/how-to/runbooks/broken-peering.md"
     assert set(re.findall(r"^\| `([a-z-]+)` \|", page.read_text(), re.MULTILINE)) == set(Finding)
+
+
+def test_the_status_and_migrate_check_name_the_setting_for_a_peer_on_our_machine() -> None:
+    side = Peered()
+    side.gateway()
+    side.imports("db", address="192.0.2.7")
+    external = registration(node="shared", address="192.0.2.7")
+    side.apply(MessageType.REGISTER, external)
+    assert side.causes() == "works"
+    side.apply(MessageType.REGISTER, replace(external, node_meta={"consul-network-segment": ""}))
+    assert side.causes() == "degraded address-shared"
+    side.server.configure("service-defaults", "web", MeshGateway={"Mode": "local"})
+    assert side.causes() == "fails address-refused"
+    assert "peering_destination_cidrs" in side.remedy()
+    check_peerings(findings := Findings(store=side.server.store))
+    assert "peering_destination_cidrs" in findings.obstacles[0]
+    side.server.configure(
+        "proxy-defaults", "global", Config={"peering_destination_cidrs": ["192.0.2.7"]}
+    )
+    assert side.causes() == "works"
+
+
+def test_a_truncated_export_is_a_fault() -> None:
+    side = Peered()
+    side.stream.truncated = {"web"}
+    assert side.causes() == "fails export-truncated"

@@ -1,0 +1,99 @@
+"""Asks Linux about this network namespace, by rtnetlink(7) and sock_diag(7). It needs no privileges.
+
+All functions raise `OSError` if the system does not offer this.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from collections.abc import Iterator
+from ipaddress import ip_address, ip_network
+
+_ROUTE, _SOCK_DIAG = 0, 4
+_ERROR, _DONE, _GET_LINK, _DIAG_BY_FAMILY, _GET_ADDRESS, _GET_ROUTE = 2, 3, 18, 20, 22, 26
+_DUMP_REQUEST = 0x301
+_IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 10, 18, 1
+_IFA_ADDRESS = 1
+_RTA_OIF, _RTA_GATEWAY = 4, 5
+_TYPE_MASK = 0x3FFF
+_TCP_LISTEN = 10
+_HEADER = struct.Struct("=IHHII")
+_LINK_BYTES, _ADDRESS_BYTES, _ROUTE_BYTES = 16, 8, 12
+"""The sizes of `ifinfomsg`, `ifaddrmsg` and `rtmsg`, which precede the attributes."""
+_INDEX = slice(4, 8)
+"""Where the first two of them have the index of the interface."""
+
+
+def listening_ports() -> set[int]:
+    """Returns the TCP ports with a listener. Unlike /proc/net/tcp, this visits no connections."""
+    return {
+        int.from_bytes(message[4:6])
+        for family in (socket.AF_INET, socket.AF_INET6)
+        for message in _dump(
+            _SOCK_DIAG,
+            _DIAG_BY_FAMILY,
+            struct.pack("=BB2xI48x", family, socket.IPPROTO_TCP, 1 << _TCP_LISTEN),
+        )
+    }
+
+
+def container_networks() -> frozenset[str]:
+    """Returns the private networks of the bridges that lead only to containers, as CIDR blocks.
+
+    Such a bridge has no other ports than veth devices, and no route has a next hop behind it.
+    """
+    bridges, uplinks = set[bytes](), set[bytes | None]()
+    for message in _dump(_ROUTE, _GET_LINK, bytes(_LINK_BYTES)):
+        link = _attributes(message[_LINK_BYTES:])
+        kind = _attributes(link.get(_IFLA_LINKINFO, b"")).get(_IFLA_INFO_KIND)
+        if kind == b"bridge\0":
+            bridges.add(message[_INDEX])
+        elif kind != b"veth\0":
+            uplinks.add(link.get(_IFLA_MASTER))
+    for message in _dump(_ROUTE, _GET_ROUTE, bytes(_ROUTE_BYTES)) if bridges else ():
+        if _RTA_GATEWAY in (route := _attributes(message[_ROUTE_BYTES:])):
+            uplinks.add(route.get(_RTA_OIF))
+    networks = set[str]()
+    for message in _dump(_ROUTE, _GET_ADDRESS, bytes(_ADDRESS_BYTES)):
+        if message[_INDEX] in bridges and message[_INDEX] not in uplinks:
+            address = ip_address(_attributes(message[_ADDRESS_BYTES:])[_IFA_ADDRESS])
+            network = ip_network((address, message[1]), strict=False)
+            if network.is_private and not network.is_link_local:
+                networks.add(str(network))
+    return frozenset(networks)
+
+
+def _dump(protocol: int, request_type: int, request: bytes) -> Iterator[bytes]:
+    """Yields the body of each message in the kernel's response."""
+    if not hasattr(socket, "AF_NETLINK"):
+        raise OSError(errno.EAFNOSUPPORT, "this system has no netlink")
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
+        kernel.settimeout(1)
+        header = _HEADER.pack(_HEADER.size + len(request), request_type, _DUMP_REQUEST, 0, 0)
+        kernel.send(header + request)
+        data = b""
+        while data := data or kernel.recv(1 << 16):
+            length, message_type, *_ = _HEADER.unpack_from(data)
+            body = data[_HEADER.size : length]
+            if message_type in (_DONE, _ERROR):
+                if code := -struct.unpack_from("=i", body)[0]:
+                    raise OSError(code, os.strerror(code))
+                return
+            yield body
+            data = data[_aligned(length) :]
+
+
+def _attributes(data: bytes) -> dict[int, bytes]:
+    found = {}
+    while data:
+        length, attribute_type = struct.unpack_from("=HH", data)
+        found[attribute_type & _TYPE_MASK] = data[4:length]
+        data = data[_aligned(length) :]
+    return found
+
+
+def _aligned(length: int) -> int:
+    return (length + 3) & ~3
