@@ -157,6 +157,8 @@ def test_case_cross_peers(either: PeerCase) -> None:
     denied = case.caller(case.here.upstream(case.s2), name=case.s3)
     allowed.reaches(case.s2, f"remote-{case.s2}")
     assert _connections(case.here, case.s2) > 0
+    address = "127.0.0.1", denied.upstream_ports[case.s2]
+    becomes(lambda: case.here.world.network.connect(denied.host, address, 5).close(), None)
     # The exporter's own service of that name is not the peer's.
     sources = [{"Name": case.s3, "Action": "allow"}]
     sources += [{"Name": case.s1, "Peer": case.there.peer, "Action": "deny"}]
